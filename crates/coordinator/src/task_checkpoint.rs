@@ -147,7 +147,12 @@ impl TaskCheckpoint {
     /// and each rise costs every sidecar requests and a write. A recent time, as after a requested flush of all stores, does not wait.
     pub(crate) fn may_defer(&self, next: Ts, stores: usize) -> bool {
         const MAX_STORES_WITHOUT_LIMIT: usize = 10;
-        stores > MAX_STORES_WITHOUT_LIMIT && lag(self.now, next) > self.policy.tick()
+        stores > MAX_STORES_WITHOUT_LIMIT && self.lag_of(next) > self.policy.tick()
+    }
+
+    /// How far `ts` was behind PD's clock when that was last read.
+    pub(crate) fn lag_of(&self, ts: Ts) -> Duration {
+        lag(self.now, ts)
     }
 
     /// The checkpoint that PD holds, else the start of the task.

@@ -438,7 +438,8 @@ impl TaskCoordinator {
         let Some(witness) = &mut self.witness else {
             return Ok(candidate);
         };
-        let reason = match witness.check(candidate, reported).await? {
+        let age = self.checkpoint.lag_of(candidate);
+        let reason = match witness.check(candidate, reported, age).await? {
             Some(Verdict::Raise(ts)) => return Ok(ts),
             Some(Verdict::Wait(store)) => {
                 format!(

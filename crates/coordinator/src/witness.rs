@@ -25,8 +25,11 @@ use crate::seal_wait::SealWait;
 
 /// Pages of metrics that are read at a time. Each has megabytes.
 const PAGES_AT_ONCE: usize = 16;
-/// Rounds are a second apart for each store, up to this. It is also how often a round is repeated without a new report.
-const MAX_ROUND_INTERVAL: Duration = Duration::from_secs(10);
+/// Rounds are at least a second apart for each store, up to this. A round without a new report waits as long.
+const BASE_ROUND_INTERVAL: Duration = Duration::from_secs(10);
+const MAX_ROUND_INTERVAL: Duration = Duration::from_secs(30);
+/// How many rounds follow the staggered flushes of one flush interval, however many stores there are.
+const ROUNDS_PER_FLUSH: u32 = 8;
 /// How long a round waits for its seal, which then continues in the background.
 const SEAL_TIMEOUT: Duration = Duration::from_secs(10);
 /// A store removes its temporary files between the upload of a meta and counting it.
@@ -191,22 +194,19 @@ impl Witness {
     }
 
     /// Judges a candidate, and seals the log up to what may become the checkpoint. `None` if the last round was too recent.
-    /// `reported` exceeds the candidate only after the end of the task.
+    /// `reported` exceeds the candidate only after the end of the task. `age` is the lag of the candidate.
     pub async fn check(
         &mut self,
         candidate: Ts,
         reported: Ts,
+        age: Duration,
     ) -> Result<Option<Verdict>, CoordinatorError> {
         // Otherwise an archive that is always slow would only ever get unsealed checkpoints.
         if let Some(Ok(SealOutcome::Sealed(until))) = self.sealing.try_join_next() {
             return Ok(Some(self.conclude(until, true)));
         }
         let stores = self.shared.endpoints.borrow().len() as u64;
-        let interval = if self.has_new_reports {
-            MAX_ROUND_INTERVAL.min(Duration::from_secs(stores))
-        } else {
-            MAX_ROUND_INTERVAL
-        };
+        let interval = round_interval(stores, self.has_new_reports, age);
         if self.last_round.is_some_and(|at| at.elapsed() < interval) {
             return Ok(None);
         }
@@ -385,6 +385,19 @@ impl Witness {
     }
 }
 
+/// The minimum time between two rounds. Each round reads all stores, so one for each flush would cost the square of their number.
+///
+/// While flushes are staggered, the candidate is almost a flush interval old, and the wait adds only a fraction to that lag. A recent
+/// candidate, as after a requested flush of all stores, hardly waits.
+fn round_interval(stores: u64, has_new_reports: bool, age: Duration) -> Duration {
+    let base = if has_new_reports {
+        BASE_ROUND_INTERVAL.min(Duration::from_secs(stores))
+    } else {
+        BASE_ROUND_INTERVAL
+    };
+    (age / ROUNDS_PER_FLUSH).clamp(base, MAX_ROUND_INTERVAL)
+}
+
 /// Fails with a store that has restarted or no longer responds: the candidate may need flushes that only its earlier counters include.
 fn update_readings(readings: &mut Readings, newer: &Readings) -> Result<(), u64> {
     for (store, reading) in readings {
@@ -403,6 +416,42 @@ fn update_readings(readings: &mut Readings, newer: &Readings) -> Result<(), u64>
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Returns the rounds in ten flush intervals of 180 s, and the highest lag in seconds, if the flushes are spread evenly.
+    fn simulate_rounds(stores: u64) -> (u64, u64) {
+        const FLUSH_MS: u64 = 180_000;
+        let spacing = FLUSH_MS / stores;
+        let (mut rounds, mut last_round, mut checkpoint, mut max_lag) = (0, 0, spacing, 0);
+        for now in (FLUSH_MS + 1000..=11 * FLUSH_MS).step_by(1000) {
+            let oldest_flush = now / spacing * spacing + spacing - FLUSH_MS;
+            let interval = round_interval(stores, true, Duration::from_millis(now - oldest_flush));
+            max_lag = max_lag.max(now - checkpoint);
+            if oldest_flush > checkpoint && Duration::from_millis(now - last_round) >= interval {
+                (rounds, last_round, checkpoint) = (rounds + 1, now, oldest_flush);
+            }
+        }
+        (rounds, max_lag / 1000)
+    }
+
+    #[test]
+    fn a_small_cluster_gets_a_round_for_each_flush() {
+        for stores in [1, 3, 6] {
+            assert_eq!(simulate_rounds(stores), (10 * stores, 180));
+        }
+        assert_eq!(round_interval(3, true, Duration::ZERO).as_secs(), 3);
+    }
+
+    #[test]
+    fn the_number_of_rounds_does_not_grow_with_a_large_cluster() {
+        let (rounds_of_ten, _) = simulate_rounds(10);
+        for stores in [10, 100, 1000] {
+            let (rounds, max_lag) = simulate_rounds(stores);
+            assert!(rounds <= rounds_of_ten, "{stores} stores: {rounds}");
+            assert!(max_lag <= 180 + 23, "{stores} stores: {max_lag} s");
+        }
+        let hours_old = round_interval(100, true, Duration::from_secs(7200));
+        assert_eq!(hours_old, MAX_ROUND_INTERVAL);
+    }
 
     #[test]
     fn a_recount_accepts_only_counters_of_the_same_process() {
