@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use pitr_archive::{Env, meta_index};
 use pitr_failure::Failure;
+use pitr_format::object_name::CHECKPOINT_DIR;
 use pitr_storage::SharedStorage;
 use pitr_timeline::archive_cost::measure_daily;
 use pitr_timeline::catalog;
@@ -13,6 +14,8 @@ use crate::{CHECK_INTERVAL, Host, Job, Load};
 
 /// Metas that are newer than the index are read one by one, so it follows them closely. With nothing to do this takes two requests.
 const INTERVAL: Duration = Duration::from_secs(30);
+/// Each step reads the checkpoints of all stores. At a fixed interval, most of these reads in a large cluster would be for few metas.
+const INTERVAL_PER_STORE: Duration = Duration::from_secs(2);
 /// Steps that are done without a pause: the first index of an archive takes one for 4,096 metas. A server that does not list what was
 /// written would want them for ever.
 const ROUNDS: usize = 64;
@@ -23,13 +26,31 @@ const MEASURE_CHECK_INTERVAL: Duration = Duration::from_secs(3600);
 #[derive(Default)]
 pub struct Index {
     measured: Option<Instant>,
+    flush_interval: Duration,
+    /// The checkpoints in the archive when metas were last indexed.
+    stores: u32,
+}
+
+impl Index {
+    /// In a large cluster, the index is extended only once in each `flush_interval`.
+    pub fn new(flush_interval: Duration) -> Self {
+        Index {
+            flush_interval,
+            ..Index::default()
+        }
+    }
+
+    fn interval(&self) -> Duration {
+        let for_stores = INTERVAL_PER_STORE * self.stores;
+        for_stores.min(self.flush_interval).max(INTERVAL)
+    }
 }
 
 impl<H: Host> Job<H> for Index {
     const FAILURE: &'static str = "the index or the catalog of the archive is not up to date, so restores may take longer to begin";
 
     fn pause(&self) -> Duration {
-        INTERVAL
+        self.interval()
     }
 
     fn pause_after_failures(&self, _: u32) -> Duration {
@@ -55,21 +76,50 @@ impl<H: Host> Job<H> for Index {
             }
             let maintained = catalog::maintain(&storage, &name, &ranges).await;
             let measured = measure_daily(&storage).await;
-            indexed.and(maintained).and(measured)
+            indexed.and_then(|metas| maintained.and(measured).map(|()| metas))
         });
-        working.await?;
+        let metas = working.await?;
         if measures {
             self.measured = Some(Instant::now());
+        }
+
+        if metas > 0 && self.flush_interval > INTERVAL {
+            let storage = host.open_archive()?;
+            let checkpoints = storage.list(CHECKPOINT_DIR).await?;
+            self.stores = u32::try_from(checkpoints.len()).unwrap_or(u32::MAX);
         }
         Ok(())
     }
 }
 
-async fn index_metas(storage: &SharedStorage, env: &Env) -> Result<(), Failure> {
+/// Returns how many metas were copied.
+async fn index_metas(storage: &SharedStorage, env: &Env) -> Result<u64, Failure> {
+    let mut metas = 0;
     for _ in 0..ROUNDS {
-        if meta_index::extend(storage, env).await?.is_done {
+        let extension = meta_index::extend(storage, env).await?;
+        metas += extension.metas;
+        if extension.is_done {
             break;
         }
     }
-    Ok(())
+    Ok(metas)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_large_cluster_is_indexed_once_in_each_flush_interval() {
+        let seconds = |flush_seconds, stores| {
+            let index = Index {
+                stores,
+                ..Index::new(Duration::from_secs(flush_seconds))
+            };
+            index.interval().as_secs()
+        };
+        let by_stores = [0, 10, 30, 100, 1000].map(|stores| seconds(180, stores));
+        assert_eq!(by_stores, [30, 30, 60, 180, 180]);
+        assert_eq!(seconds(10, 100), 30);
+    }
 }

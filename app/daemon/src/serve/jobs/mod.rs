@@ -143,7 +143,7 @@ impl JobRunner {
                 Upkeep::Completeness,
                 checks_gaps.then(Completeness::default)
             ),
-            host.repeat(Upkeep::Index, Some(Index::default())),
+            host.repeat(Upkeep::Index, Some(Index::new(flush_interval))),
             host.repeat(Upkeep::KeyRing, key_ring),
             host.repeat(Upkeep::Sorting, sorting),
             host.repeat(Upkeep::Sorting, volume_sorting),
