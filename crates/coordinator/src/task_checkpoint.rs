@@ -59,6 +59,8 @@ pub struct TaskCheckpoint {
     lag_stage: LagStage,
     grace: Grace,
     standstill: Standstill,
+    /// PD's time from which the reports are known. A range may lack one until its store has flushed after this time.
+    reports_since: Ts,
     resume: Resume,
     resumed_at: Ts,
     /// When a pause because of lag was ended last, if the checkpoint has not moved since.
@@ -92,6 +94,7 @@ impl TaskCheckpoint {
             lag_stage: LagStage::Fine,
             grace,
             standstill: Standstill::new(checkpoint, Duration::ZERO),
+            reports_since: now,
             resume: Resume::default(),
             resumed_at: checkpoint,
             lag_resumed_at: None,
@@ -108,6 +111,7 @@ impl TaskCheckpoint {
     /// Some of the reports above the checkpoint may be wrong, so the stores have to report again.
     pub fn forget_reports(&mut self) {
         self.spans.reset(self.stored);
+        self.reports_since = self.now;
     }
 
     /// PD's clock was read. `elapsed` is the time since this value was made.
@@ -218,6 +222,7 @@ impl TaskCheckpoint {
         if is_paused {
             self.grace.begin(elapsed);
             self.standstill = Standstill::new(checkpoint, elapsed);
+            self.reports_since = self.now;
             if self.resume.due(elapsed) {
                 actions.push(Action::TryResume);
             }
@@ -229,12 +234,25 @@ impl TaskCheckpoint {
             self.lag_resumed_at = None;
         }
         self.react_to_lag(elapsed, &mut actions);
-        let patience = self.policy.standstill.unwrap_or(Duration::MAX);
-        if let Some(target) = self.standstill.look(checkpoint, elapsed, patience) {
-            let ranges = self.spans.below(target);
-            actions.push(Action::ResolveLocks(ranges, target.min(self.now)));
-        }
+        actions.extend(self.lock_search(elapsed));
         actions
+    }
+
+    /// A search wakes its regions, so it covers only those that a flush should have advanced by now.
+    fn lock_search(&mut self, elapsed: Duration) -> Option<Action> {
+        // The checkpoint may wait far below the reports, until they pass a scan for pipelined transactions.
+        let lowest = self.reported().max(self.current());
+        let flushed = self.poll_threshold(true);
+        let is_overdue = lowest.max(self.reports_since) < flushed;
+        let patience = self.policy.standstill.filter(|_| is_overdue);
+        let target = self
+            .standstill
+            .look(lowest, elapsed, patience.unwrap_or(Duration::MAX))?;
+
+        // A lock may be much newer than `lowest`, because reports of a time before this coordinator do not count.
+        let max_version = target.max(flushed).min(self.now);
+        let ranges = self.spans.below(target.min(flushed));
+        Some(Action::ResolveLocks(ranges, max_version))
     }
 
     fn react_to_lag(&mut self, elapsed: Duration, actions: &mut Vec<Action>) {
@@ -321,6 +339,64 @@ mod tests {
         actions
             .retain(|action| !matches!(action, Action::PollRegions(_) | Action::ResolveLocks(..)));
         actions
+    }
+
+    fn second(seconds: u64) -> Ts {
+        Ts::compose(at(1).physical_ms() + seconds * 1000, 0)
+    }
+
+    /// Runs a coordinator from second 200 to 800, which finds the checkpoint at second 0. Both halves are flushed at second 409, the
+    /// latest first flush that counts, and then every 180 s. Returns when it searches which ranges, and up to which time.
+    fn lock_searches(
+        mut on_flush: impl FnMut(&mut TaskCheckpoint, Ts),
+    ) -> Vec<(u64, Vec<EncodedRange>, Ts)> {
+        let mut task = task(Some(second(0)), second(200));
+        let mut searches = Vec::new();
+        for now in 200..800 {
+            let elapsed = Duration::from_secs(now - 200);
+            task.set_time(second(now), elapsed);
+            if [409, 589, 769].contains(&now) {
+                on_flush(&mut task, second(now));
+            }
+            for action in task.tick(elapsed, false, true) {
+                if let Action::ResolveLocks(ranges, max_version) = action {
+                    searches.push((now, ranges, max_version));
+                }
+            }
+        }
+        searches
+    }
+
+    #[test]
+    fn a_healthy_cluster_is_not_searched_for_locks() {
+        let searches = lock_searches(|task, now| {
+            halves().iter().for_each(|half| task.report(half, now));
+            task.set_stored(now);
+        });
+        assert_eq!(searches, []);
+    }
+
+    #[test]
+    fn forgotten_reports_cause_no_search_for_locks() {
+        assert_eq!(lock_searches(|task, _| task.forget_reports()), []);
+    }
+
+    #[test]
+    fn only_the_stuck_range_is_searched_and_also_for_locks_long_after_the_checkpoint() {
+        let [stuck, healthy] = halves();
+        let searches = lock_searches(|task, now| task.report(&healthy, now));
+        let expected = [441, 621].map(|now| (now, vec![stuck.clone()], second(now - 240)));
+        assert_eq!(searches, expected);
+    }
+
+    #[test]
+    fn a_stuck_range_is_searched_while_the_checkpoint_waits_far_below_it() {
+        let [stuck, healthy] = halves();
+        let searches = lock_searches(|task, now| {
+            task.report(&stuck, second(400));
+            task.report(&healthy, now);
+        });
+        assert_eq!(searches, [(641, vec![stuck], second(460))]);
     }
 
     #[test]
