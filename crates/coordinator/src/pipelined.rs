@@ -15,6 +15,14 @@ use pitr_format::{Class, EncodedRange, Ts};
 use tokio::time::sleep;
 
 use crate::own_log::{PROCESS_START, sum_of};
+use crate::policy::lag;
+
+/// After this time without a round, the writes are counted anyway. A scan that takes longer is followed by a flush. Together, both
+/// keep the delay of the checkpoint within two flush intervals, unless the scan alone takes more than one and a half.
+pub(crate) fn max_wait(flush_interval: Duration) -> Duration {
+    const MIN_WAIT: Duration = Duration::from_secs(30);
+    MIN_WAIT.max(flush_interval / 2)
+}
 
 /// The pipelined writes of one process of a store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,10 +52,13 @@ impl Writes {
 pub(crate) struct LockScan {
     complete_until: Ts,
     ended: Ts,
+    pub duration: Duration,
 }
 
 /// Resolves the locks of finished transactions, and finds the oldest running one. After a temporary error, it continues with the
 /// regions that remain.
+///
+/// It covers all regions: the counters name no keys, and a region may have moved to any store since it was written.
 pub(crate) async fn scan_locks(
     stores: Arc<StoreChannels>,
     ranges: Vec<EncodedRange>,
@@ -72,9 +83,11 @@ async fn finish_scan(
     now: Ts,
 ) -> Result<LockScan, KvError> {
     let report = resolution.run(stores).await?;
+    let ended = stores.pd().tso().await?;
     Ok(LockScan {
         complete_until: report.oldest.map_or(now, |lock| lock.start_ts),
-        ended: stores.pd().tso().await?,
+        ended,
+        duration: lag(ended, now),
     })
 }
 
@@ -107,6 +120,11 @@ impl PipelineGuard {
 
     pub fn add_scan(&mut self, scan: LockScan) {
         self.scan = Some(scan);
+    }
+
+    /// Whether to count the writes between two rounds, so that a scan does not wait for the next flush.
+    pub fn needs_reading(&self, since_last: Duration, flush_interval: Duration) -> bool {
+        self.open_before.is_none() && since_last >= max_wait(flush_interval)
     }
 
     pub fn needs_scan(&self) -> bool {
@@ -145,6 +163,7 @@ mod tests {
         guard.add_scan(LockScan {
             complete_until: Ts::new(complete_until),
             ended: Ts::new(ended),
+            duration: Duration::ZERO,
         });
     }
 
@@ -169,6 +188,35 @@ mod tests {
         scan(&mut guard, 3, 5);
         assert_eq!(round(&mut guard, 1, 10), 10);
         assert!(!guard.needs_scan());
+    }
+
+    #[test]
+    fn writes_are_counted_between_rare_rounds_until_some_are_found() {
+        let is_due = |guard: &PipelineGuard, since_last, flush_interval| {
+            let seconds = Duration::from_secs;
+            guard.needs_reading(seconds(since_last), seconds(flush_interval))
+        };
+        let mut guard = PipelineGuard::default();
+        assert!(!is_due(&guard, 89, 180) && is_due(&guard, 90, 180));
+        assert!(!is_due(&guard, 29, 10), "frequent rounds need no reading");
+
+        guard.add_stale_reading();
+        guard.set_time(Ts::new(3));
+        assert!(!is_due(&guard, 900, 180));
+    }
+
+    #[test]
+    fn writes_that_an_early_reading_has_missed_limit_the_checkpoint_to_its_scan() {
+        let mut guard = PipelineGuard::default();
+        let early = Writes {
+            started: 0,
+            count: 1,
+        };
+        guard.add_reading(1, Some(early));
+        guard.set_time(Ts::new(3));
+        scan(&mut guard, 3, 5);
+        assert_eq!(round(&mut guard, 2, 10), 3);
+        assert!(guard.needs_scan());
     }
 
     #[test]

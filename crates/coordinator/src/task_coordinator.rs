@@ -554,9 +554,13 @@ impl TaskCoordinator {
     async fn tick(&mut self) {
         self.publish_gc_need();
         let is_paused = *self.paused.borrow();
+        let is_running = !is_paused && !self.checkpoint.is_finished();
         // TiKV reports progress even after GC has passed the checkpoint, so no lagging region would prompt this check.
-        if self.shared.options.history_unwatched && !is_paused && !self.checkpoint.is_finished() {
+        if self.shared.options.history_unwatched && is_running {
             self.is_history_there(false).await;
+        }
+        if is_running && self.witness.as_mut().is_some_and(Witness::tick) {
+            self.request_flushes();
         }
 
         // Finding this range takes a pass over all regions, which is too slow for each report.

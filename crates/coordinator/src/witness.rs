@@ -20,7 +20,7 @@ use crate::directory::Endpoint;
 use crate::flush_guard::{FlushGuard, Reading, Verdict};
 use crate::leadership::Leadership;
 use crate::own_log::{OwnLog, read_counters, read_metrics};
-use crate::pipelined::{LockScan, PipelineGuard, Writes, scan_locks};
+use crate::pipelined::{LockScan, PipelineGuard, Writes, max_wait, scan_locks};
 use crate::seal_wait::SealWait;
 
 /// Pages of metrics that are read at a time. Each has megabytes.
@@ -39,6 +39,8 @@ const RECOUNT_DELAY: Duration = Duration::from_secs(2);
 const PUBLISH_DELAY: Duration = Duration::from_millis(1300);
 /// A task that appears later than this in a leadership was registered just now.
 const TASKS_LISTED: Duration = Duration::from_secs(2);
+/// How long the first reading waits for the list of stores.
+const STORES_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The result of a [`Seal`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -59,6 +61,12 @@ pub type Sealers = Arc<dyn Fn(&Task) -> Seal + Send + Sync>;
 
 type Readings = BTreeMap<u64, Option<Reading>>;
 
+/// The pipelined writes of the stores that have answered, and PD's time after that.
+struct WriteCounts {
+    stores: Vec<(u64, Option<Writes>)>,
+    now: Ts,
+}
+
 /// See the module.
 pub(crate) struct Witness {
     shared: Arc<Leadership>,
@@ -76,6 +84,11 @@ pub(crate) struct Witness {
     /// For the lock scans.
     channels: Arc<StoreChannels>,
     scanning: JoinSet<Result<LockScan, KvError>>,
+    /// A reading between two rounds.
+    counting: JoinSet<Option<WriteCounts>>,
+    last_reading: Instant,
+    /// The last scan took so long that the checkpoint should not also wait for regular flushes.
+    is_flush_due: bool,
     /// The stores have refused the last scan, and a retry would not help.
     is_scan_refused: bool,
     /// The checkpoint has passed pipelined transactions without a scan, and no seal has recorded that yet.
@@ -101,6 +114,10 @@ impl Witness {
         seal: Seal,
     ) -> Self {
         let is_new = shared.began.elapsed() > TASKS_LISTED;
+        // Without the stores, there would be neither baselines nor an early scan.
+        let mut endpoints = shared.endpoints.clone();
+        let _ = timeout(STORES_TIMEOUT, endpoints.wait_for(|it| !it.is_empty())).await;
+
         let channels = StoreChannels::new(shared.pd.clone());
         let mut witness = Witness {
             shared,
@@ -115,6 +132,9 @@ impl Witness {
             publishers: BTreeMap::new(),
             channels,
             scanning: JoinSet::new(),
+            counting: JoinSet::new(),
+            last_reading: Instant::now(),
+            is_flush_due: false,
             is_scan_refused: false,
             is_unscanned: false,
             began: Instant::now(),
@@ -162,15 +182,44 @@ impl Witness {
 
     /// Whether a round is pointless, because [pipelined transactions](crate::pipelined) need a scan or later reports.
     pub fn is_waiting(&mut self, reported: Ts) -> bool {
+        self.collect_scan();
+        !self.scanning.is_empty() || self.pipelined.needs_flush(reported)
+    }
+
+    /// Looks for pipelined writes between rounds. Returns whether to ask the stores to flush.
+    pub fn tick(&mut self) -> bool {
+        if let Some(Ok(Some(counts))) = self.counting.try_join_next() {
+            for (store, writes) in counts.stores {
+                self.pipelined.add_reading(store, writes);
+            }
+            self.pipelined.set_time(counts.now);
+            self.start_scan_if_needed(counts.now);
+        }
+
+        let flush_interval = self.shared.options.policy.flush_interval;
+        let since_last = self.last_reading.elapsed();
+        if self.counting.is_empty() && self.pipelined.needs_reading(since_last, flush_interval) {
+            self.last_reading = Instant::now();
+            self.counting.spawn(count_writes(self.shared.clone()));
+        }
+
+        self.collect_scan();
+        std::mem::take(&mut self.is_flush_due)
+    }
+
+    fn collect_scan(&mut self) {
         match self.scanning.try_join_next().and_then(Result::ok) {
-            Some(Ok(scan)) => self.pipelined.add_scan(scan),
+            Some(Ok(scan)) => {
+                let flush_interval = self.shared.options.policy.flush_interval;
+                self.is_flush_due = scan.duration > max_wait(flush_interval);
+                self.pipelined.add_scan(scan);
+            }
             Some(Err(error)) => {
                 self.is_scan_refused = error.class() == Class::Permanent;
                 tracing::warn!(task = self.task.name, %error, "cannot check whether pipelined transactions are complete in the log");
             }
             None => {}
         }
-        !self.scanning.is_empty() || self.pipelined.needs_flush(reported)
     }
 
     fn start_scan_if_needed(&mut self, now: Ts) {
@@ -357,6 +406,10 @@ impl Witness {
     }
 
     async fn read_stores(&mut self) -> Vec<(u64, Option<(Reading, OwnLog)>)> {
+        // Its result would be older than this one.
+        self.counting = JoinSet::new();
+        self.last_reading = Instant::now();
+
         let endpoints = self.shared.endpoints.borrow().clone();
         let mut reads = Vec::new();
         for endpoint in endpoints.iter() {
@@ -383,6 +436,24 @@ impl Witness {
         }
         stores
     }
+}
+
+/// The counts may be late, because they are not published first. That only starts a scan early: the next round reads them again.
+async fn count_writes(shared: Arc<Leadership>) -> Option<WriteCounts> {
+    let endpoints = shared.endpoints.borrow().clone();
+    let mut reads = Vec::new();
+    for endpoint in endpoints.iter() {
+        let (store, address) = (endpoint.store_id, endpoint.own_status_address.clone());
+        let page = (shared.options.metrics)(address.unwrap_or_default());
+        reads.push(async move { page.await.ok().map(|page| (store, Writes::read(&page))) });
+    }
+
+    let (mut reads, mut stores) = (iter(reads).buffer_unordered(PAGES_AT_ONCE), Vec::new());
+    while let Some(read) = reads.next().await {
+        stores.extend(read);
+    }
+    let now = shared.pd.tso().await.ok()?;
+    Some(WriteCounts { stores, now })
 }
 
 /// The minimum time between two rounds. Each round reads all stores, so one for each flush would cost the square of their number.
