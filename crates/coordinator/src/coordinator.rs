@@ -38,6 +38,8 @@ const RENEW: Duration = Duration::from_secs(300);
 const MOVE: Duration = Duration::from_secs(10);
 /// How often stores and sidecars are looked up, and whether the safepoint must move.
 const LOOK: Duration = Duration::from_secs(1);
+/// How often the stores are looked up if they write the log themselves. No sidecar waits for its grant then.
+const OWN_LOG_LOOKUP_INTERVAL: Duration = Duration::from_secs(5);
 
 /// What a coordinator is given.
 #[derive(Clone)]
@@ -294,7 +296,17 @@ async fn look_up(shared: Arc<Leadership>, found: watch::Sender<Arc<Vec<Endpoint>
             }
             Err(error) => tracing::debug!(%error, "the stores cannot be looked up"),
         }
-        sleep(LOOK).await;
+        let interval = lookup_interval(shared.options.sealers.is_some(), &found.borrow());
+        sleep(interval).await;
+    }
+}
+
+fn lookup_interval(is_own_log: bool, endpoints: &[Endpoint]) -> Duration {
+    let has_sidecar = endpoints.iter().any(|it| it.own_status_address.is_none());
+    if is_own_log && !endpoints.is_empty() && !has_sidecar {
+        OWN_LOG_LOOKUP_INTERVAL
+    } else {
+        LOOK
     }
 }
 
@@ -350,4 +362,24 @@ async fn set_safe_point(shared: &Leadership, wanted: SafePoint) -> bool {
 pub(crate) async fn stopped(stop: &mut watch::Receiver<bool>) {
     // A sender that is gone means nobody can ask for anything else.
     let _ = stop.wait_for(|stop| *stop).await;
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_stores_that_write_the_log_themselves_are_looked_up_rarely() {
+        let endpoint = |status_address: Option<&str>| Endpoint {
+            store_id: 1,
+            address: "store:20160".to_owned(),
+            started: 0,
+            own_status_address: status_address.map(str::to_owned),
+        };
+        let mixed = [endpoint(Some("store:20180")), endpoint(None)];
+        assert_eq!(lookup_interval(true, &mixed[..1]).as_secs(), 5);
+        assert_eq!(lookup_interval(false, &mixed[..1]), LOOK);
+        assert_eq!(lookup_interval(true, &mixed), LOOK);
+        assert_eq!(lookup_interval(true, &[]), LOOK);
+    }
 }

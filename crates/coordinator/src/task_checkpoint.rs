@@ -196,6 +196,11 @@ impl TaskCheckpoint {
         !self.history_lost
     }
 
+    /// Whether GC may have passed the checkpoint, given that each rise calls [`Self::check_history`].
+    pub(crate) fn needs_history_check(&self) -> bool {
+        self.history_lost || self.current() < self.poll_threshold(true)
+    }
+
     /// What GC must keep for the task. `elapsed` is the time since this value was made.
     pub fn gc_need(&self, elapsed: Duration, is_paused: bool) -> Need {
         let is_over_limit = self.policy.lag_stage(lag(self.now, self.current())) == LagStage::Pause;
@@ -447,6 +452,16 @@ mod tests {
         task.set_stored(at(2));
         assert!(task.check_history(at(2)));
         assert_eq!(task.gc_need(Duration::ZERO, false), Need::From(at(2)));
+    }
+
+    #[test]
+    fn between_rises_history_is_checked_only_if_it_was_lost_or_the_checkpoint_is_overdue() {
+        assert!(task(Some(second(0)), second(241)).needs_history_check());
+
+        let mut task = task(Some(second(0)), second(240));
+        assert!(!task.needs_history_check());
+        assert!(!task.check_history(second(10)));
+        assert!(task.needs_history_check());
     }
 
     #[test]

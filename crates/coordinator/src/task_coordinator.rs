@@ -556,7 +556,10 @@ impl TaskCoordinator {
         let is_paused = *self.paused.borrow();
         let is_running = !is_paused && !self.checkpoint.is_finished();
         // TiKV reports progress even after GC has passed the checkpoint, so no lagging region would prompt this check.
-        if self.shared.options.history_unwatched && is_running {
+        if self.shared.options.history_unwatched
+            && is_running
+            && self.checkpoint.needs_history_check()
+        {
             self.is_history_there(false).await;
         }
         if is_running && self.witness.as_mut().is_some_and(Witness::tick) {
