@@ -492,7 +492,7 @@ mod tests {
     fn simulate_rounds(stores: u64) -> (u64, u64) {
         const FLUSH_MS: u64 = 180_000;
         let spacing = FLUSH_MS / stores;
-        let (mut rounds, mut last_round, mut checkpoint, mut max_lag) = (0, 0, spacing, 0);
+        let (mut rounds, mut last_round, mut checkpoint, mut max_lag) = (0, 0, spacing, 0_u64);
         for now in (FLUSH_MS + 1000..=11 * FLUSH_MS).step_by(1000) {
             let oldest_flush = now / spacing * spacing + spacing - FLUSH_MS;
             let interval = round_interval(stores, true, Duration::from_millis(now - oldest_flush));
