@@ -9,6 +9,7 @@ import dataclasses
 import json
 import pathlib
 import shutil
+import signal
 import statistics
 import subprocess
 import tempfile
@@ -18,7 +19,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 from harness.parts import Sidecar
 from harness.ports import free_port
-from harness.workplace import ANSWER_SECONDS, START_SECONDS, TARGET, Failure, Workplace, wait_until
+from harness.workplace import ANSWER_SECONDS, START_SECONDS, TARGET, Failure, Workplace, end, wait_until
 from interop.launchers.programs import program
 from interop.launchers.server_logs import ServerLog
 from interop.launchers.tikv_stores import LOG_START_FLAGS, TikvCluster, processor_seconds, version
@@ -86,6 +87,22 @@ class Setting:
         expected = metas() + count
         wait_until(f"{self.name}: {count} flushes", ANSWER_SECONDS + 2 * count * FLUSH_SECONDS, lambda: metas() >= expected)
 
+    def checkpoint_seconds(self) -> float:
+        files = self.place.path("archive").glob("v1/global_checkpoint/*.ts")
+        return max((int.from_bytes(file.read_bytes(), "little") >> 18 for file in files), default=0) / 1000
+
+    @contextlib.contextmanager
+    def profile(self, number: int) -> Iterator[None]:
+        file = self.place.path(f"tikv-{number}.perf")
+        recorder = self.place.spawn("perf", "perf", "record", "-F", 199, "-p", self.processes["TiKV"].pid, "-o", file)
+        try:
+            yield
+            if recorder.poll() is not None:
+                raise Failure(f"perf ended with {recorder.returncode}; see {self.place.path('perf.log')}")
+        finally:
+            end(recorder, signal.SIGINT)
+        print(f"{self.name}: perf report --sort comm,symbol -i {file}")
+
     @contextlib.contextmanager
     def load(self, rate: float) -> Iterator[tuple[subprocess.Popen[str], Callable[[], dict[str, float]]]]:
         """Yields the client, and a function that reports the transactions since its previous call."""
@@ -113,6 +130,7 @@ class Setting:
                 self.wait_flushes(1)
 
             report()
+            began_at = time.time()
             logs = {"TiKV": ServerLog(self.place.path("source-tikv.log")), "PD": ServerLog(self.place.path("source-pd.log"))}
             began, before = time.monotonic(), {name: processor_seconds(process) for name, process in processes.items()}
             if self.name == NO_LOG:
@@ -123,6 +141,10 @@ class Setting:
             seconds, used = time.monotonic() - began, {name: processor_seconds(process) - before[name] for name, process in processes.items()}
             done = report()
             warnings = {f"{server}: {message}": count for server, log in logs.items() for message, count in log.warnings().items()}
+
+        if "ours" in self.processes:
+            # TiKV also flushes if `serve` has ended or stalled, which would look cheap.
+            wait_until(f"{self.name}: the checkpoint advances", ANSWER_SECONDS + 2 * FLUSH_SECONDS, lambda: self.checkpoint_seconds() > began_at)
 
         cpu = {name: 1e6 * time_used / done["transactions"] for name, time_used in used.items()}
         return Window(done["transactions"] / seconds, done["p99_ms"], cpu, collections.Counter(warnings))
@@ -165,7 +187,8 @@ def compare(settings: list[Setting], args: argparse.Namespace) -> None:
     for number in range(args.rounds):
         # Reversing the order cancels a steady drift in the speed of the machine.
         for setting in reversed(settings) if number % 2 else settings:
-            window = setting.measure(rate, max(round(args.seconds / FLUSH_SECONDS), 1))
+            with setting.profile(number + 1) if args.perf else contextlib.nullcontext():
+                window = setting.measure(rate, max(round(args.seconds / FLUSH_SECONDS), 1))
             windows[setting.name].append(window)
             print(f"round {number + 1}, {setting.name}: {window.rate:.0f} a second, {window.total:.0f} microseconds, p99 {window.p99_ms:.1f} ms", flush=True)
 
@@ -184,7 +207,7 @@ def measure(args: argparse.Namespace) -> None:
         with ThreadPoolExecutor() as pool:
             list(pool.map(Workplace.stop_all, (setting.place for setting in settings)))
 
-    if args.keep:
+    if args.keep or args.perf:
         print(f"the archives and the logs are in {folder}")
     else:
         shutil.rmtree(folder)
@@ -195,6 +218,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--seconds", type=int, default=30, help=f"the length of one such window, rounded to flush intervals of {FLUSH_SECONDS} s")
     parser.add_argument("--rate", type=float, help="transactions a second; by default, half of what the store achieves without a log")
     parser.add_argument("--program", default=TARGET.parent / "release" / "tikv-pitr")
+    parser.add_argument("--perf", action="store_true", help="record a profile of the store in each window of the overhead; implies --keep for it")
     parser.add_argument("--keep", action="store_true", help="do not delete the archives and the logs")
 
 
