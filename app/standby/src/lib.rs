@@ -44,6 +44,7 @@ pub use cluster::LoadOptions;
 use cluster::StandbyCluster;
 pub use follow::{FollowOptions, follow, request_reload};
 pub use promote::{PromoteOptions, Promoted, archive_unreadable, promote};
+pub use tikv::in_flight::{InFlight, Record};
 
 /// The default of [`Standby::ingest_bytes`].
 pub const INGEST_BYTES: u64 = 256 << 20;

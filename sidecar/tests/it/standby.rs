@@ -672,7 +672,7 @@ fn an_abandoned_step_splits_only_the_regions_of_its_unfinished_writes() {
     sites.wait_for(sites.write(2));
     crate::troubles::split(&sites.standby, &["g", "p"]);
 
-    // A step that writes one key stores the marker and one range.
+    // A step that writes one key stores one range, together with its digest.
     let client = Client::of(&sites.standby);
     let (_etcd, mut watcher) = client.ask(async |pd| {
         let etcd = EtcdClient::of(&pd).unwrap();
@@ -684,11 +684,17 @@ fn an_abandoned_step_splits_only_the_regions_of_its_unfinished_writes() {
     sites.wait_for(sites.archived());
     drop(follower);
     let records = client.ask(move |_| async move {
-        let mut records = BTreeMap::new();
+        let (mut records, mut last_revision) = (BTreeMap::new(), i64::MAX);
         while records.len() < 2 {
             let events = watcher.next().await.unwrap().events;
             for record in events.into_iter().filter_map(|event| event.kv) {
-                records.entry(record.key).or_insert(record.value);
+                if record.mod_revision > last_revision {
+                    break;
+                }
+                if !record.key.ends_with(b"/recorded") {
+                    last_revision = record.mod_revision;
+                }
+                records.insert(record.key, record.value);
             }
         }
         records

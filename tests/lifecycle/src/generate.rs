@@ -91,7 +91,19 @@ impl Sequence {
         if seed % 20 == 1 || seed % 40 == 31 {
             steps.extend(blind_episode(rng));
         }
+        add_damaged_write_records(rng, &mut steps);
         Sequence { setup, steps }
+    }
+}
+
+/// Only a killed follower leaves records of its writes.
+fn add_damaged_write_records(rng: &mut StdRng, steps: &mut Vec<Step>) {
+    for position in (0..steps.len()).rev() {
+        if matches!(steps[position], Step::Follow(_, Some(_))) && rng.random_bool(0.6) {
+            let harm = pick(rng, [Harm::Lost, Harm::Cut, Harm::Changed]);
+            let damage = Disturbance::DamageWriteRecord(harm, rng.random());
+            steps.insert(position + 1, Step::Disturb(damage));
+        }
     }
 }
 

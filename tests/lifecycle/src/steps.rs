@@ -178,6 +178,8 @@ pub enum Disturbance {
     DisksFull,
     /// All later steps are large enough for an ingest.
     LargeSteps,
+    /// PD loses or damages one of the keys that record the unfinished writes of the open step.
+    DamageWriteRecord(Harm, u8),
     /// `standby reload`.
     Reload,
 }

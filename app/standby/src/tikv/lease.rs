@@ -184,9 +184,8 @@ impl Lease for PdLease {
         } else {
             op::delete(import)
         };
-        let records = self.in_flight.with_state(has_open_step);
-        self.transact(vec![op::put(state::KEY, state), reservation, records])
-            .await
+        let operations = vec![op::put(state::KEY, state), reservation];
+        self.in_flight.store_state(operations, has_open_step).await
     }
 
     async fn take_over(&self, has_open_step: bool) -> Result<(), Failure> {
@@ -209,7 +208,7 @@ impl Lease for PdLease {
         // Until then, the previous holder may begin requests with new epochs.
         sleep_until(self.taken + WRITE_WINDOW).await;
 
-        let (records, mut ranges) = self.in_flight.read().await?;
+        let (records, mut ranges) = self.in_flight.unfinished();
         if requests == LateRequests::All {
             ranges.push(EncodedRange::ALL);
         }

@@ -1,6 +1,6 @@
 //! The [traits](crate::cluster) of a standby for real clusters.
 
-mod in_flight;
+pub(crate) mod in_flight;
 mod lease;
 mod load;
 mod source;

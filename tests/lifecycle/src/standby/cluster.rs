@@ -10,13 +10,15 @@ use bytes::Bytes;
 use futures::future::LocalBoxFuture;
 use futures::stream;
 use parking_lot::{Mutex, MutexGuard};
+use pitr_cluster::etcd::op;
 use pitr_failure::{Code, Failure};
 use pitr_format::key_version::KeyVersion;
-use pitr_format::{EncodedRange, Ts};
+use pitr_format::{EncodedKey, EncodedRange, Ts};
 use pitr_foundation::ranges::RawRange;
 use pitr_restore_worker::RestoreOptions;
 use pitr_restore_worker::sst::{SstFile, Tables, visit_newest_versions};
 use pitr_restore_worker::target::{Target, TargetError, TargetRegion};
+use pitr_standby::InFlight;
 use pitr_standby::cluster::{
     Change, Counters, Health, Import, LateRequests, Lease, LoadOptions, Loaded, Pages, Reader,
     StandbyCluster,
@@ -25,6 +27,7 @@ use pitr_timeline::no_target::NoTarget;
 use pitr_timeline::{LogSource, Timeline, When, Writing};
 use tokio::sync::Notify;
 
+use super::write_records::WriteRecords;
 use crate::model::{Model, State};
 use crate::steps::Attempt;
 use crate::world::{CLUSTER_ID, DAY_MS};
@@ -43,8 +46,7 @@ pub(crate) struct Stores {
     written: BTreeMap<(Bytes, Ts), KeyVersion>,
     /// A request of a killed process that is still in the network.
     delayed: Vec<KeyVersion>,
-    /// Whether PD still has the record of its keys, which ends with its step.
-    is_delayed_recorded: bool,
+    pub write_records: WriteRecords,
     safe_point: Ts,
     pub has_lock: bool,
     pub range_deletes: u64,
@@ -76,6 +78,8 @@ pub(crate) struct ModelCluster {
     pub conditions: Arc<Mutex<Conditions>>,
     pub killed: Arc<Notify>,
     tables: Tables,
+    /// Set in a clone that serves as a lease.
+    in_flight: Option<Arc<InFlight>>,
 }
 
 impl ModelCluster {
@@ -85,11 +89,16 @@ impl ModelCluster {
             conditions: Arc::default(),
             killed: Arc::default(),
             tables,
+            in_flight: None,
         }
     }
 
     pub fn lock(&self) -> MutexGuard<'_, Stores> {
         self.stores.lock()
+    }
+
+    fn in_flight(&self) -> &InFlight {
+        self.in_flight.as_ref().unwrap()
     }
 
     pub fn timestamp(&self) -> Ts {
@@ -169,8 +178,19 @@ impl ModelCluster {
 
     /// A write, before and after which the process may be killed.
     async fn change(&self, write: impl FnOnce()) -> Result<(), Failure> {
-        if !self.is_killed() {
+        self.change_with_records(async {
             write();
+            Ok(())
+        })
+        .await
+    }
+
+    async fn change_with_records(
+        &self,
+        write: impl Future<Output = Result<(), Failure>>,
+    ) -> Result<(), Failure> {
+        if !self.is_killed() {
+            write.await?;
             if !self.is_killed() {
                 return Ok(());
             }
@@ -188,15 +208,25 @@ impl ModelCluster {
             _ => {}
         }
         for half in versions.chunks(versions.len().div_ceil(2).max(1)) {
+            let record = self.in_flight().add(&range_of(half)).await?;
             if self.conditions.lock().kill == Some(0) {
-                let mut stores = self.lock();
-                stores.delayed = half.to_vec();
-                stores.is_delayed_recorded = true;
+                self.lock().delayed = half.to_vec();
             }
             self.change(|| self.put(half)).await?;
+            self.in_flight().complete(record);
         }
         Ok(())
     }
+}
+
+/// The smallest range that has these versions, whose keys ascend.
+fn range_of(versions: &[KeyVersion]) -> EncodedRange {
+    let (first, last) = (&versions[0].key, &versions[versions.len() - 1].key);
+    let end = [&last[..], &[0]].concat();
+    EncodedRange::new(
+        EncodedKey::encode(first).into_bytes(),
+        EncodedKey::encode(&end).into_bytes(),
+    )
 }
 
 /// One page for each pair in the range.
@@ -272,7 +302,14 @@ impl StandbyCluster for ModelCluster {
     }
 
     async fn take_lease(&self, _: bool) -> Result<Option<Box<dyn Lease>>, Failure> {
-        Ok(Some(Box::new(self.clone())))
+        let earlier = self.lock().write_records.clone();
+        let records = earlier.fork().await;
+        let lease = ModelCluster {
+            in_flight: Some(records.take_lease().await),
+            ..self.clone()
+        };
+        self.lock().write_records = records;
+        Ok(Some(Box::new(lease)))
     }
 
     async fn require_unused(&self) -> Result<(), Failure> {
@@ -320,26 +357,34 @@ impl Lease for ModelCluster {
     }
 
     async fn store(&self, state: Vec<u8>, _: bool, has_open_step: bool) -> Result<(), Failure> {
-        self.change(|| {
-            let mut stores = self.lock();
-            stores.state = Some(state.into());
-            stores.is_delayed_recorded &= has_open_step;
+        self.change_with_records(async {
+            // The records depend only on the revision of this key.
+            let put = op::put(pitr_standby::state::KEY, "");
+            self.in_flight()
+                .store_state(vec![put], has_open_step)
+                .await?;
+            self.lock().state = Some(state.into());
+            Ok(())
         })
         .await
     }
 
-    async fn take_over(&self, _: bool) -> Result<(), Failure> {
+    async fn take_over(&self, has_open_step: bool) -> Result<(), Failure> {
+        if has_open_step {
+            self.in_flight().take_over_step().await?;
+        }
         Ok(())
     }
 
     async fn fence(&self, requests: LateRequests) -> Result<(), Failure> {
-        self.change(|| {
-            let mut stores = self.lock();
-            if requests == LateRequests::All || stores.is_delayed_recorded {
-                stores.delayed.clear();
-            }
-        })
-        .await
+        let (records, ranges) = self.in_flight().unfinished();
+        let is_fenced = |version: &KeyVersion| {
+            let key = EncodedKey::encode(&version.key);
+            requests == LateRequests::All || ranges.iter().any(|it| it.contains(key.as_bytes()))
+        };
+        self.change(|| self.lock().delayed.retain(|version| !is_fenced(version)))
+            .await?;
+        self.in_flight().remove(&records).await
     }
 
     fn load<'a>(

@@ -3,6 +3,7 @@
 mod cluster;
 mod promotion;
 mod source;
+mod write_records;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -243,6 +244,11 @@ impl World {
                 stores.range_deletes += 1;
             }
             Disturbance::ClientDeletesRange => {}
+            Disturbance::DamageWriteRecord(harm, index) => {
+                let intact = cluster.lock().write_records.clone();
+                let harmed = intact.harmed(harm, index).await;
+                cluster.lock().write_records = harmed;
+            }
             Disturbance::Reload => pitr_standby::request_reload(&cluster).await.unwrap(),
         }
         Ok(())

@@ -11,4 +11,5 @@ mod sorted_parts;
 mod standbys;
 mod take_overs;
 mod verdicts;
+mod write_records;
 mod years;

@@ -1,6 +1,6 @@
 //! A standby around each kind of break in the log. The model checks its data after every step.
 
-use pitr_lifecycle::steps::{Attempt, Command, Disturbance, PromoteTo, Time};
+use pitr_lifecycle::steps::{Attempt, Command, Disturbance, Harm, PromoteTo, Time};
 use pitr_lifecycle::{Setup, Step, World};
 use pitr_standby::state::State;
 
@@ -207,6 +207,33 @@ fn every_kind_of_promotion_survives_an_interruption_at_each_write() {
             ])
             .unwrap();
         assert!(world.standby.promotions > 5, "{target:?}");
+    }
+}
+
+#[test]
+fn a_late_request_does_not_reach_a_promoted_standby_after_its_record_was_harmed() {
+    // The request for the first or the second half of the keys is still in the network.
+    for kill in [KILLED_IN_STEP - 1, KILLED_IN_STEP + 1] {
+        for harm in [Harm::Lost, Harm::Changed] {
+            for index in 0..2 {
+                let mut world = worlds().next().unwrap();
+                world
+                    .run(&[
+                        Step::Write(33),
+                        Step::Write(38),
+                        Step::Write(2),
+                        Step::Flush,
+                        Step::Follow(Time::End, Some(kill)),
+                        Step::Disturb(Disturbance::DamageWriteRecord(harm, index)),
+                    ])
+                    .unwrap();
+                assert!(state(&world).data.step().is_some(), "{kill}");
+
+                let promote = Step::Promote(PromoteTo::Position, Attempt::Undisturbed);
+                world.run(&[promote]).unwrap();
+                assert_eq!(world.standby.promotions, 1, "{kill} {harm:?} {index}");
+            }
+        }
     }
 }
 
