@@ -27,7 +27,7 @@ pub(crate) use slice_index::SlicePosition;
 use slice_index::{SliceIndex, SliceIndexBuilder};
 pub(crate) use snapshot_blocks::SnapshotBlocks;
 
-/// More partitions are not made, however much there is to restore: each is written down in the target.
+/// Partitions grow instead of exceeding this number, because the target's PD records each. Half-full ones can double it.
 const MAX_PARTITIONS: u64 = 1 << 14;
 
 /// The partitions of a restore, and what has to be read for each. It can be kept for later restores of the same moment.

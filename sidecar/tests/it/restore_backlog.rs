@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use pitr_cluster::etcd::{EtcdCalls, EtcdClient, EtcdError, compare, op};
+use pitr_cluster::etcd::{EtcdCalls, EtcdClient, EtcdError, MAX_TXN_OPERATIONS, compare, op};
 use pitr_playground::etcd::memory::MemoryEtcd;
 use pitr_proto::etcdserverpb as pb;
 use pitr_restore::ledger::Backlog;
@@ -92,12 +92,14 @@ async fn take(backlog: &Backlog, most: usize) -> (Vec<usize>, usize) {
 }
 
 async fn finish(etcd: &EtcdClient, backlog: &Backlog, partitions: &[usize]) {
-    let mut operations = Vec::new();
-    for &partition in partitions {
-        operations.push(op::put(key("done", partition), "{}"));
-        operations.push(op::delete(key("taken", partition)));
+    for some in partitions.chunks(MAX_TXN_OPERATIONS / 2) {
+        let mut operations = Vec::new();
+        for &partition in some {
+            operations.push(op::put(key("done", partition), "{}"));
+            operations.push(op::delete(key("taken", partition)));
+        }
+        etcd.txn(Vec::new(), operations).await.unwrap();
     }
-    etcd.txn(Vec::new(), operations).await.unwrap();
 
     for &partition in partitions {
         backlog.finish(partition);
@@ -145,6 +147,15 @@ async fn check_large_takes(etcd: &Arc<EtcdClient>, partitions: usize) {
 #[tokio::test]
 async fn large_takes_stay_within_the_limit_of_a_transaction() {
     check_large_takes(&Arc::new(MemoryEtcd::default()).client(), 300).await;
+}
+
+#[tokio::test]
+async fn a_take_gets_more_partitions_than_fit_into_a_transaction() {
+    let etcd = Arc::new(MemoryEtcd::default()).client();
+    let backlog = join(&etcd, 257).await;
+
+    assert_eq!(take(&backlog, 129).await, ((128..257).rev().collect(), 128));
+    assert_eq!(take(&backlog, 129).await, ((0..128).rev().collect(), 0));
 }
 
 #[tokio::test(flavor = "multi_thread")]

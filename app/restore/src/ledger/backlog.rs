@@ -63,21 +63,26 @@ impl Backlog {
         &self,
         most: impl Fn(usize) -> usize,
     ) -> Result<(Vec<usize>, usize), Failure> {
+        let mut taken = Vec::new();
         loop {
-            if self.free() == 0 {
+            if self.free() == 0 && taken.is_empty() {
                 self.reclaim().await?;
                 self.list_if_exhausted().await?;
             }
 
             let candidates = self.candidates();
-            let count = most(self.free()).min(candidates.len());
+            let wanted = most(self.free() + taken.len()).saturating_sub(taken.len());
+            let count = wanted.min(candidates.len());
             if count == 0 {
-                return Ok((Vec::new(), self.remaining()));
+                return Ok((taken, self.remaining()));
             }
 
             if self.try_take(&candidates, count).await? {
                 self.list_if_exhausted().await?;
-                return Ok((candidates[..count].to_vec(), self.remaining()));
+                taken.extend_from_slice(&candidates[..count]);
+                if count < MAX_TAKEN_AT_ONCE {
+                    return Ok((taken, self.remaining()));
+                }
             }
         }
     }
