@@ -65,7 +65,7 @@ lint: setup
 	@$(PITR_VENV)/bin/pip install --quiet --disable-pip-version-check --only-binary :all: ruff==0.17.7 mypy==2.4.1
 	$(PITR_VENV)/bin/ruff check --no-cache
 	MYPYPATH=tests $(PITR_VENV)/bin/mypy --strict --follow-imports silent --cache-dir /dev/null --scripts-are-modules scripts/rocksdb scripts/tests tests/runner \
-	tests/chaos tests/interop/pd/against_large_tasks.py tests/interop/benchmarks/{bare_restore,cluster,cost,overhead,scale,scale_cases,scale_cluster}.py --untyped-calls-exclude harness --untyped-calls-exclude interop.launchers
+	tests/chaos tests/interop/pd/against_large_tasks.py tests/interop/benchmarks/{bare_restore,cluster,cost,overhead,scale,scale_cases,scale_cluster,scale_restore}.py --untyped-calls-exclude harness --untyped-calls-exclude interop.launchers
 
 # `make demo PD=real` runs it on a real PD; `make demo SHOW=failover` promotes a standby instead of restoring.
 demo: build

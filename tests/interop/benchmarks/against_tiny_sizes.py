@@ -58,6 +58,13 @@ class LargeCluster(unittest.TestCase):
         self.assertEqual(re.findall(r"^  (\w+) +[1-9][\d,.]* requests", printed.getvalue(), re.M), 2 * ["pd", "etcd", "stores", "storage"])
         self.assertRegex(printed.getvalue(), r"listings of all regions besides audits, at most 2 +\d")
 
+    def test_a_restore_with_128_processors_brings_every_row(self) -> None:
+        program("pd")
+        with contextlib.redirect_stdout(io.StringIO()) as printed:
+            status = scale.main(["--stores", "5", "--regions", "300", "--no-growth", "--cases", "restore"])
+        self.assertEqual(status, 0, printed.getvalue())
+        self.assertEqual(re.findall(r"^  (\w+) +[1-9][\d,.]* requests", printed.getvalue(), re.M), ["pd", "etcd", "stores", "storage"])
+
 
 class LargeVolume(unittest.TestCase):
     peer = "juicefs"

@@ -14,8 +14,9 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 
 from harness.workplace import TARGET
-from interop.benchmarks.scale_cases import CASES, STEADY_CASES, Cases, restore
+from interop.benchmarks.scale_cases import CASES, STEADY_CASES, Cases
 from interop.benchmarks.scale_cluster import SERVERS, ScaleCluster, Settings, Usage
+from interop.benchmarks.scale_restore import MAX_PARTITIONS, PROCESSORS, restore
 
 GROWTH_FACTOR = 10
 MAX_GROWTH = 12
@@ -105,7 +106,8 @@ def goals(settings: Settings) -> Iterator[tuple[str, str, float, Callable[[Usage
     for case in ("dead-store", "new-coordinator", "pipelined"):
         yield case, "seconds until the checkpoint advances", 2 * settings.flush_seconds + 60, lambda usage: usage.recovery_seconds or 0
     yield "promotion", "seconds", 120, lambda usage: usage.seconds
-    yield "restore", "seconds for 16,384 partitions, with linear traffic", settings.timeout_seconds, lambda usage: usage.seconds
+    partitions = min(settings.regions, MAX_PARTITIONS)
+    yield "restore", f"seconds for {partitions:,} partitions with {PROCESSORS} processors", settings.timeout_seconds, lambda usage: usage.seconds
 
 
 def print_row(case: str, goal: str, value: str, verdict: str) -> None:
@@ -129,7 +131,8 @@ def print_goals(settings: Settings, outcomes: dict[str, Outcome]) -> None:
 
 
 def print_growth(small: dict[str, Outcome], large: dict[str, Outcome]) -> None:
-    print(f"\nGrowth from {small['load'].stores} stores and {small['load'].regions:,} regions: the largest of each case, and all above the limit")
+    first = next(iter(small.values()))
+    print(f"\nGrowth from {first.stores} stores and {first.regions:,} regions: the largest of each case, and all above the limit")
     for case in (case for case in CASES if case in small and case in large):
         if small[case].error or large[case].error:
             print_row(case, "growth", "", "FAILED")
@@ -142,7 +145,7 @@ def print_growth(small: dict[str, Outcome], large: dict[str, Outcome]) -> None:
                     before = small[case].value(server, unit)
                     factors.append((large[case].value(server, unit) / before if before else float("inf"), f"{server} {unit}"))
         for rank, (factor, name) in enumerate(sorted(factors, reverse=True)):
-            if rank == 0 or factor > MAX_GROWTH:
+            if rank == 0 or factor > MAX_GROWTH or (case == "restore" and name.startswith("etcd")):
                 print_goal(case, name, factor, MAX_GROWTH)
 
 
@@ -195,8 +198,11 @@ def main(arguments: Sequence[str]) -> int:
             if not args.no_growth:
                 thread.join()
         if "restore" in args.cases:
-            with report.attempt(large, "restore", settings) as usage:
-                restore(usage, settings.timeout_seconds)
+            partitions = min(settings.regions, MAX_PARTITIONS)
+            runs = [] if args.no_growth else [(small, dataclasses.replace(smaller, regions=max(1, partitions // GROWTH_FACTOR)))]
+            for outcomes, size in (*runs, (large, dataclasses.replace(settings, regions=partitions))):
+                with report.attempt(outcomes, "restore", size) as usage:
+                    restore(folder, size, usage)
 
     print_goals(settings, large)
     if small:

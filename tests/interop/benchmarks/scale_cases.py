@@ -4,14 +4,12 @@ import contextlib
 import dataclasses
 import json
 import signal
-import subprocess
 import time
 from collections.abc import Iterator
 
 from harness.ports import free_port
 from harness.workplace import Failure
 from interop.benchmarks.scale_cluster import Coordinator, ScaleCluster, Usage
-from runner import rust_tests
 
 # In the order in which they run. A snapshot precedes the writes because the stores do not keep them.
 CASES = (
@@ -23,10 +21,6 @@ CASES = (
 STEADY_CASES = ("idle", "writes", "sidecar-idle", "sidecar-writes")
 # The share of the regions in which a snapshot meets a lock.
 LOCKED_SHARE = 0.001
-LEDGER_TESTS = (
-    "restore_backlog::large_takes_stay_within_the_limit_of_a_real_pd",
-    "restore_backlog::the_keys_that_etcd_returns_are_linear_in_the_partitions",
-)
 
 
 class Cases:
@@ -229,17 +223,3 @@ class Cases:
     def has_position(self) -> bool:
         status = self.cluster.run("standby", "status", "--json", ends=(0, 10, 20, 21))
         return bool(json.loads(status or "{}").get("position"))
-
-
-def restore(usage: Usage, timeout_seconds: int) -> None:
-    """Runs the tests of the ledger, which have their own PD and 16,384 partitions. They are of this checkout, not of `--program`."""
-    for executable, folder in rust_tests.test_programs():
-        if folder.name == "sidecar" and LEDGER_TESTS[0] in rust_tests.listed_tests(executable):
-            began = time.monotonic()
-            command = [executable, "--exact", "--include-ignored", *LEDGER_TESTS]
-            done = subprocess.run(command, cwd=folder, capture_output=True, text=True, timeout=timeout_seconds)
-            usage.seconds = time.monotonic() - began
-            if f"ok. {len(LEDGER_TESTS)} passed" not in done.stdout:
-                raise Failure(f"the tests of the ledger failed: {done.stdout[-1000:]}")
-            return
-    raise Failure(f"no test program has {LEDGER_TESTS[0]}")

@@ -16,7 +16,7 @@ use crate::regions::{Region, Regions};
 use crate::s3::Bucket;
 use crate::status::Padding;
 use crate::store::Store;
-use crate::{Result, front, log, s3, seats, store};
+use crate::{Result, front, log, restore, s3, seats, store};
 
 /// All ports are on the loopback address.
 #[derive(Deserialize)]
@@ -39,6 +39,7 @@ pub struct Cluster {
     pub pd: Pd,
     pub counts: Counts,
     pub bucket: Bucket,
+    pub restore: restore::State,
     pub stores: Vec<Arc<Store>>,
     pub regions: RwLock<Regions>,
     /// By the ID of the region, which has at most one.
@@ -64,6 +65,7 @@ impl Cluster {
             pd: Pd::connect(config.pd_port).await?,
             counts: Counts::default(),
             bucket: Bucket::default(),
+            restore: restore::State::default(),
             stores: (1..)
                 .zip(&config.store_ports)
                 .map(|(id, ports)| Arc::new(Store::new(id, *ports)))
@@ -130,6 +132,9 @@ impl Cluster {
 
     /// The regions of a store that clients write to at this time. They take turns.
     pub fn written_regions(&self, store: u64, second: u64) -> Vec<Arc<Region>> {
+        if let Some(regions) = self.restore.take_unlogged() {
+            return regions;
+        }
         let rate = self.write_rate.load(std::sync::atomic::Ordering::Relaxed) as usize;
         let regions = self.regions.read();
         let led = regions.led_by(store);

@@ -17,7 +17,7 @@ use tokio::sync::OnceCell;
 use crate::cluster::Cluster;
 use crate::counts::{self, Count};
 use crate::wire::{self, Request, Response};
-use crate::{Result, pd};
+use crate::{Result, pd, restore};
 
 pub async fn start(cluster: Arc<Cluster>, client: u64, port: u16) -> Result<()> {
     let accept = move || {
@@ -49,7 +49,12 @@ impl Connection {
                 .counts
                 .of(if is_etcd { "etcd" } else { "pd" }, self.client, &method);
 
-        let response = self.send(count.request(request)).await?;
+        let response = match method.as_str() {
+            "ScatterRegion" | "GetOperator" => {
+                restore::schedule(&method, count.request(request)).await?
+            }
+            _ => self.send(count.request(request)).await?,
+        };
         let is_inspected = matches!(
             method.as_str(),
             "GetMembers"

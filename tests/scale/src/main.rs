@@ -12,6 +12,7 @@ mod kv;
 mod log;
 mod pd;
 mod regions;
+mod restore;
 mod s3;
 mod seats;
 mod status;
@@ -48,6 +49,10 @@ enum Command {
     Evict(u64),
     /// Starts a store again, and returns its leaders to it.
     Start(u64),
+    /// Lets the next flush of TiKV's log write this many rows, each in a slice of its own.
+    LogRows(u64),
+    /// Returns what a restore of that many rows has left.
+    Restored(u64),
     /// Counts a pipelined write at each store.
     Pipeline,
     /// Replaces all locks by those of a dead transaction in this many regions.
@@ -78,6 +83,8 @@ async fn execute(cluster: &Arc<Cluster>, command: Command) -> Result<Value> {
             store::start(cluster, id).await?;
             cluster.move_leaders(id, 0).await?;
         }
+        Command::LogRows(rows) => cluster.restore.log_rows(rows),
+        Command::Restored(rows) => return restore::outcome(cluster, rows).await,
         Command::Pipeline => {
             for store in &cluster.stores {
                 store.state.lock().pipelined_writes += 1;

@@ -153,16 +153,18 @@ impl Regions {
         Err(Box::new(error))
     }
 
-    /// Returns the parts in key order. The last one keeps the ID.
+    /// Returns the parts in key order. The last one keeps the ID and its stores; the others are spread evenly at once.
     pub fn split(&mut self, region: &Region, bounds: &[Bytes]) -> Vec<Arc<Region>> {
         let mut rest = region.clone();
         rest.version += bounds.len() as u64;
 
         let mut left = Vec::new();
         for bound in bounds {
-            let id = FIRST_ID + IDS_PER_REGION * (self.by_id.len() + left.len()) as u64;
+            let index = (self.by_id.len() + left.len()) as u64;
             left.push(Region {
-                id,
+                id: FIRST_ID + IDS_PER_REGION * index,
+                stores: [0, 1, 2].map(|offset| 1 + (index + offset) % self.led.len() as u64),
+                leader: 0,
                 end: bound.clone(),
                 ..rest.clone()
             });

@@ -73,6 +73,8 @@ fn has_own_log(cluster: &Cluster) -> bool {
 pub fn config(cluster: &Cluster) -> Result<Response> {
     let config = serde_json::json!({
         "log-backup": { "enable": has_own_log(cluster), "max-flush-interval": format!("{}s", cluster.config.flush_seconds) },
+        // A restore then makes a partition of each slice.
+        "coprocessor": { "region-split-size": "1B" },
         "storage": { "api-version": 1, "enable-ttl": false, "reserve-space": "5GiB" },
     });
     wire::page(200, config.to_string())

@@ -10,7 +10,7 @@ use tokio::task::AbortHandle;
 
 use crate::cluster::Cluster;
 use crate::wire::{self, Request, Response};
-use crate::{Result, backup, cdc, counts, kv, log, status};
+use crate::{Result, backup, cdc, counts, kv, log, restore, status};
 
 /// TiKV's default.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
@@ -145,7 +145,10 @@ async fn route(
             wire::read(body).await?,
         )),
         "KvGet" => wire::reply(&kv::get(cluster, store.id, wire::read(body).await?)),
-        "KvScan" => wire::reply(&kv::scan(cluster, store.id, wire::read(body).await?)),
+        "KvScan" => wire::reply(&restore::scan(cluster, store.id, wire::read(body).await?)),
+        "SwitchMode" => restore::switch_mode(wire::read(body).await?),
+        "Upload" => restore::upload(cluster, store.id, body).await?,
+        "MultiIngest" => restore::ingest(cluster, store.id, wire::read(body).await?),
         "KvBatchGet" | "KvCheckTxnStatus" | "RawScan" | "MvccGetByKey" => wire::reply(
             &kv::find_nothing(cluster, store.id, wire::read(body).await?),
         ),
