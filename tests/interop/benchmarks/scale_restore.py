@@ -24,8 +24,12 @@ MANY_PROCESSORS = r"""
 #include <unistd.h>
 
 int sched_getaffinity(int process, size_t size, void *mask) {
+    if (size < PROCESSORS / 8) {
+        errno = EINVAL;
+        return -1;
+    }
     memset(mask, 0, size);
-    memset(mask, 0xFF, size < PROCESSORS / 8 ? size : PROCESSORS / 8);
+    memset(mask, 0xFF, PROCESSORS / 8);
     return 0;
 }
 
