@@ -2,6 +2,7 @@
 //! the same have the same digest: that is how a restore is compared with its source.
 
 use bytes::Bytes;
+use pitr_cluster::pd::RegionListing;
 use pitr_failure::{Exit, Failure};
 use pitr_format::{EncodedKey, EncodedRange, Ts};
 use pitr_foundation::cluster::{Cluster, scan};
@@ -91,13 +92,11 @@ pub async fn run(args: Args) -> Outcome {
 async fn region_ends(cluster: &Cluster, ranges: &[RawRange]) -> Result<Vec<Bytes>, Failure> {
     let mut ends = Vec::new();
     for range in EncodedRange::of_user_keys(ranges) {
-        let (regions, _) = cluster.pd.regions_in(&range).await?;
-        ends.extend(
-            regions
-                .into_iter()
-                .skip(1)
-                .map(|region| region.meta.start_key),
-        );
+        let mut listing = RegionListing::new([range.clone()]);
+        while let Some(page) = listing.next_page(&cluster.pd).await? {
+            let starts = page.regions.into_iter().map(|region| region.meta.start_key);
+            ends.extend(starts.filter(|start| *start > range.start));
+        }
     }
     Ok(ends)
 }
