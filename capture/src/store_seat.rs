@@ -140,6 +140,7 @@ impl StoreSeat {
 
     /// Keeps the seat, and the list of all stores up to date, until another sidecar has the store.
     pub(crate) async fn keep(self: Arc<Self>) {
+        let _guard = self.authority.guard_lease().await;
         tokio::select! {
             () = self.renew() => {}
             () = self.follow_stores() => {}

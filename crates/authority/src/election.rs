@@ -16,7 +16,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use pitr_cluster::etcd::{EtcdClient, EtcdError, Lease, WatchedKeys, compare, op};
+use pitr_cluster::etcd::{EtcdClient, EtcdError, Lease, LeaseGuard, WatchedKeys, compare, op};
 use pitr_cluster::tasks::TaskError;
 use pitr_proto::etcdserverpb as pb;
 use pitr_proto::mvccpb::KeyValue;
@@ -31,7 +31,7 @@ pub const COORDINATORS: &str = "/tikv-pitr/v1/coordinator/";
 pub const ADVANCERS: &str = "/tidb/br-stream/owner/";
 /// How long the key of a candidate outlives it. PD's etcd grants 5 s at least.
 pub const LEASE: Duration = Duration::from_secs(6);
-/// How often the lease is renewed; three failures in a row end a leadership.
+/// How often the lease is renewed.
 pub const BEAT: Duration = Duration::from_secs(2);
 /// A watch may break silently. So a candidate checks its place after one beat for each candidate ahead of it, and after this many at most.
 const MAX_BEATS_BETWEEN_CHECKS: usize = 15;
@@ -76,6 +76,7 @@ impl LeaderAuthority {
 pub struct Candidate {
     etcd: Arc<EtcdClient>,
     lease: Lease,
+    _guard: LeaseGuard,
     key: String,
     /// When the key was created: its place in the queue, and the fence.
     revision: i64,
@@ -92,6 +93,7 @@ impl Candidate {
         id: &str,
     ) -> Result<Candidate, EtcdError> {
         let lease = Lease::grant(etcd.clone(), LEASE).await?;
+        let guard = lease.guard();
         let key = format!("{election}{:x}", lease.id());
         let put = op::put_leased(key.clone(), id.to_owned(), lease.id());
         let absent = compare::absent(key.clone());
@@ -105,6 +107,7 @@ impl Candidate {
             checked_at: Instant::now(),
             etcd,
             lease,
+            _guard: guard,
             key,
             revision,
         })
@@ -208,6 +211,11 @@ impl Candidate {
             Err(_) => {}
         }
         !self.lease.may_have_expired()
+    }
+
+    /// See [`Lease::history`].
+    pub fn lease_history(&self) -> String {
+        self.lease.history()
     }
 
     /// Leaves the queue, so that the next one need not wait for the lease to end.

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use pitr_cluster::etcd::{EtcdClient, EtcdError, TxnOutcome, compare, op};
+use pitr_cluster::etcd::{EtcdClient, EtcdError, Lease, LeaseGuard, TxnOutcome, compare, op};
 use pitr_format::Class;
 use pitr_proto::etcdserverpb as pb;
 use pitr_proto::mvccpb::KeyValue;
@@ -86,10 +86,10 @@ struct Keys {
 }
 
 struct Held {
-    lease: i64,
+    lease: Lease,
     /// The fence.
     revision: i64,
-    /// When the lease was last known to live.
+    /// When the lease was last known to live. Renewals by its guard do not count, so they extend no permit.
     renewed: Instant,
     /// What stands in the leased key.
     value: Bytes,
@@ -128,7 +128,7 @@ impl Seat {
             Attempt::Others(by) => return Ok(Err(by)),
         };
         let held = Held {
-            lease,
+            lease: Lease::existing(keys.etcd.clone(), lease, ttl, renewed),
             revision,
             renewed,
             value,
@@ -171,7 +171,7 @@ impl Seat {
     async fn prolong(&self, held: &mut Held) -> Result<(), SeatError> {
         // From before the question: etcd counts from when it gets it.
         let began = Instant::now();
-        let lives = self.keys.etcd.keep_lease(held.lease).await;
+        let lives = held.lease.renew().await;
         if lives.map_err(|error| self.unknown(error))? {
             held.renewed = began;
         } else {
@@ -190,7 +190,7 @@ impl Seat {
             return Ok(());
         }
         let ours = vec![compare::created_at(self.keys.holder.clone(), held.revision)];
-        let put = op::put_leased(self.keys.holder.clone(), value.clone(), held.lease);
+        let put = op::put_leased(self.keys.holder.clone(), value.clone(), held.lease.id());
         match self.keys.etcd.txn(ours, vec![put]).await {
             Ok(answer) if answer.succeeded => {
                 held.value = value;
@@ -199,6 +199,11 @@ impl Seat {
             Ok(_) | Err(EtcdError::LeaseEnded { .. }) => self.check(&mut held).await,
             Err(error) => Err(self.unknown(error)),
         }
+    }
+
+    /// Keeps the lease alive while [`Seat::renew`] is late, until the result is dropped.
+    pub async fn guard_lease(&self) -> LeaseGuard {
+        self.held.lock().await.lease.guard()
     }
 
     /// Holds in a transaction only if nobody has taken the seat since.
@@ -221,7 +226,7 @@ impl Seat {
 
     /// Gives the seat up, so that a successor need not wait for the lease to end.
     pub async fn leave(&self) -> Result<(), EtcdError> {
-        let lease = self.held.lock().await.lease;
+        let lease = self.held.lock().await.lease.id();
         self.keys.etcd.end_lease(lease).await
     }
 
@@ -234,19 +239,26 @@ impl Seat {
         if asked.map_err(|error| self.unknown(error))?.succeeded {
             return Ok(());
         }
-        let began = Instant::now();
+        let (began, history) = (Instant::now(), held.lease.history());
         let value = held.value.clone();
         let again = self.keys.attempt(Some(held.revision), &value);
         match again.await.map_err(|error| self.unknown(error))? {
             Attempt::Ours { lease, revision } => {
-                (held.lease, held.revision, held.renewed) = (lease, revision, began);
+                held.lease.replace(lease, began);
+                (held.revision, held.renewed) = (revision, began);
                 tracing::info!(
                     store = self.keys.store_id,
+                    lease = history,
                     "reacquired the seat of the store"
                 );
                 Ok(())
             }
             Attempt::Others(by) => {
+                tracing::info!(
+                    store = self.keys.store_id,
+                    lease = history,
+                    "lost the seat of the store"
+                );
                 held.taken_by = Some(by.clone());
                 self.lost.send_replace(true);
                 Err(self.taken(by))

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use pitr_cluster::etcd::{EtcdClient, EtcdError};
+use pitr_cluster::etcd::{EtcdClient, EtcdError, LeaseGuard};
 use tokio::time::Instant;
 
 use crate::checkpoints::CheckpointPermit;
@@ -63,6 +63,11 @@ impl StoreAuthority {
     /// Keeps the seat, and publishes this process's description of itself. To be called about once a second.
     pub async fn renew(&self, name: Bytes) -> Result<(), SeatError> {
         self.seat.renew(name).await
+    }
+
+    /// Keeps the seat while [`StoreAuthority::renew`] is late, until the result is dropped.
+    pub async fn guard_lease(&self) -> LeaseGuard {
+        self.seat.guard_lease().await
     }
 
     /// Checks whether PD was set back, and prepares to notice it again. To be called about every ten seconds: a copy that is put back

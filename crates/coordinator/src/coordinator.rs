@@ -150,7 +150,8 @@ impl Coordinator {
                     self.show(self.options.id.clone(), true);
                     tracing::info!(id = self.options.id, "elected as coordinator");
                     let why = self.lead(candidate).await;
-                    tracing::warn!(why, "no longer the coordinator");
+                    let lease = candidate.lease_history();
+                    tracing::warn!(why, lease, "no longer the coordinator");
                     return;
                 }
                 Ok(Some(Leader::Other(who))) => self.show(who, false),

@@ -1,11 +1,13 @@
-//! What waiting in an election costs PD.
+//! What waiting in an election costs PD, and what keeps its lease alive.
 
 use std::future::ready;
+use std::time::Duration;
 
 use pitr_authority::election::{COORDINATORS, Candidate, Leader};
-use pitr_cluster::etcd::EtcdClient;
+use pitr_cluster::etcd::{EtcdClient, Lease};
+use tokio::time::Instant;
 
-use crate::system::Cluster;
+use crate::system::{Cluster, wait_until};
 
 /// Returns the leader if the candidate knows it without a request, which could not finish in one poll.
 async fn leader_without_request(candidate: &mut Candidate) -> Option<Leader> {
@@ -50,4 +52,19 @@ async fn a_waiting_candidate_follows_the_queue_without_requests_and_leads_when_i
     let own = etcd.keys(COORDINATORS.as_bytes()).await.unwrap();
     etcd.delete(&own[0]).await.unwrap();
     assert_eq!(candidate.leader().await.unwrap(), None);
+}
+
+#[tokio::test]
+async fn a_guard_renews_a_lease_while_the_runtime_and_the_connection_of_its_holder_are_blocked() {
+    let cluster = Cluster::start();
+    let etcd = EtcdClient::new(&cluster.pds()).unwrap();
+    // PD grants more than the holder assumes, so the speed of this machine does not matter.
+    let id = etcd.grant_lease(Duration::from_secs(3600)).await.unwrap();
+    let ttl = Duration::from_secs(5);
+    let lease = Lease::existing(etcd, id, ttl, Instant::now() - ttl);
+    assert!(lease.may_have_expired());
+
+    // This blocks the only thread of the runtime.
+    let _guard = lease.guard();
+    wait_until("the guard renews the lease", || !lease.may_have_expired());
 }

@@ -87,6 +87,22 @@ impl EtcdClient {
         })
     }
 
+    /// Whether a real etcd answers.
+    pub(super) fn is_remote(&self) -> bool {
+        self.members.is_some()
+    }
+
+    /// A client of the same etcd, whose connections belong to the current runtime.
+    pub(super) fn with_own_connections(&self) -> Arc<EtcdClient> {
+        match &self.members {
+            Some(etcd) => {
+                let members = Arc::new(etcd.members.without_connections());
+                EtcdClient::start(members, etcd.cluster_id, REFRESH)
+            }
+            None => EtcdClient::answered_by(self.calls.clone()),
+        }
+    }
+
     /// The value of one key.
     pub async fn get(&self, key: &[u8]) -> Result<Option<KeyValue>, EtcdError> {
         self.get_at(key, 0).await

@@ -29,9 +29,9 @@ const MAX_MESSAGE: usize = 64 << 20;
 
 /// Looks the members up all the time, so that it outlives those that it was made with.
 pub(super) struct EtcdMembers {
-    members: Arc<Members>,
+    pub(super) members: Arc<Members>,
     /// Of PD; 0 = unknown, then any cluster is accepted.
-    cluster_id: u64,
+    pub(super) cluster_id: u64,
     /// Where calls go and watches are opened.
     current: watch::Sender<Option<Place>>,
 }

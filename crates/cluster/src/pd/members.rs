@@ -47,9 +47,18 @@ impl Members {
     /// Knows the given end points only.
     pub fn new(security: &Security, endpoints: &[String]) -> Result<Members, AddressError> {
         let given = endpoints.iter().map(|e| normalize(security, e));
-        Ok(Members {
+        Ok(Members::at(security, given.collect::<Result<_, _>>()?))
+    }
+
+    /// The members that are known now, for a client that shares no connection with this one.
+    pub fn without_connections(&self) -> Members {
+        Members::at(&self.security, self.urls())
+    }
+
+    fn at(security: &Security, given: Vec<String>) -> Members {
+        Members {
             security: security.clone(),
-            given: given.collect::<Result<_, _>>()?,
+            given,
             state: Mutex::new(State {
                 named: Vec::new(),
                 answered: None,
@@ -57,7 +66,7 @@ impl Members {
                 channels: BTreeMap::new(),
                 heard: Instant::now(),
             }),
-        })
+        }
     }
 
     /// What the newest member list names; the given end points before there is one.
