@@ -16,6 +16,7 @@ use pitr_format::{EncodedRange, Ts, key};
 use pitr_proto::logbackup::log_backup_client::LogBackupClient;
 use pitr_proto::logbackup::{FlushEvent, SubscribeFlushEventRequest};
 use tokio::sync::mpsc::{self, error::SendError};
+use tokio::task::yield_now;
 use tokio::time::{Interval, MissedTickBehavior, interval, sleep, timeout};
 use tonic::metadata::MetadataValue;
 use tonic::transport::Channel;
@@ -161,6 +162,8 @@ impl Follower {
             if self.heard.send(heard).await.is_err() {
                 return Ok(());
             }
+            // At a subscription, all stores send all their regions at once.
+            yield_now().await;
         }
     }
 

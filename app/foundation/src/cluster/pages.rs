@@ -5,6 +5,7 @@
 //! page that was asked for is a failure.
 
 use std::io::Read;
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::{Body, Bytes, to_bytes};
@@ -19,6 +20,7 @@ use pitr_cluster::tls::{Connector, Security};
 use pitr_failure::{Code, Failure};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
+use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
@@ -34,6 +36,9 @@ const LARGEST_METRICS: usize = 64 << 20;
 const METRICS_TIMEOUT: Duration = Duration::from_secs(30);
 /// The size and time limits for a list of regions, each of which takes about 550 bytes.
 const REGION_LIST_LIMITS: (usize, Duration) = (128 << 20, Duration::from_secs(30));
+/// The pages that a client processes at a time. A new coordinator reads those of all stores at once, and a thread for each would take
+/// the processors from the rest of the process.
+const PROCESSING_THREADS: usize = 4;
 
 /// The encoding of a compressed page.
 pub(super) const GZIP: &str = "gzip";
@@ -122,6 +127,7 @@ pub async fn delete_in_pd(cluster: &Cluster, path: &str) -> Result<Bytes, String
 pub(super) struct PageClient {
     security: Security,
     http: Client<Connector, Body>,
+    threads: Arc<Semaphore>,
 }
 
 impl PageClient {
@@ -129,7 +135,21 @@ impl PageClient {
         PageClient {
             security: security.clone(),
             http: Client::builder(TokioExecutor::new()).build(security.http(PATIENCE)),
+            threads: Arc::new(Semaphore::new(PROCESSING_THREADS)),
         }
+    }
+
+    /// Runs `work` outside of the runtime, whose threads the pages of a large cluster would occupy for seconds.
+    pub async fn process<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, String> {
+        let turn = self.threads.clone().acquire_owned().await;
+        let running = spawn_blocking(move || {
+            let _turn = turn;
+            work()
+        });
+        running.await.map_err(|error| error.to_string())
     }
 
     pub async fn store_metrics(&self, address: &str, encoding: &str) -> Result<Bytes, String> {
@@ -185,9 +205,7 @@ async fn exchange(
     let body = body.map_err(|error| pitr_failure::chain(&error))?;
     match encoding.as_deref() {
         None | Some(b"" | b"identity") => Ok(body),
-        Some(b"gzip" | b"x-gzip") => spawn_blocking(move || gunzip(&body, largest))
-            .await
-            .map_err(|error| error.to_string())?,
+        Some(b"gzip" | b"x-gzip") => client.process(move || gunzip(&body, largest)).await?,
         // Read as text, it would look like a page whose counters are all zero.
         Some(other) => Err(format!(
             "the response has the unsupported encoding {}",
@@ -215,6 +233,8 @@ fn parse<T: DeserializeOwned>(page: &[u8]) -> Result<T, String> {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::{TcpListener, TcpSocket};
 
@@ -293,6 +313,24 @@ mod tests {
         ] {
             let failure = served(encoding, body).await.unwrap_err();
             assert!(failure.what.contains(cause), "{failure}");
+        }
+    }
+
+    #[tokio::test]
+    async fn the_pages_of_many_stores_take_only_a_few_threads() {
+        let client = PageClient::new(&Security::default());
+        let running = Arc::new(AtomicUsize::new(0));
+        let pages = (0..40).map(|_| {
+            let running = running.clone();
+            client.process(move || {
+                let count = running.fetch_add(1, Ordering::SeqCst) + 1;
+                std::thread::sleep(Duration::from_millis(5));
+                running.fetch_sub(1, Ordering::SeqCst);
+                count
+            })
+        });
+        for count in futures::future::join_all(pages).await {
+            assert!(count.unwrap() <= PROCESSING_THREADS);
         }
     }
 

@@ -11,7 +11,6 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use pitr_cluster::tls::Security;
 use pitr_format::Ts;
-use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 
 use super::pages::{GZIP, IDENTITY, PageClient};
@@ -63,10 +62,7 @@ impl StoreMetrics {
         let page = self.request(address).await;
         let is_slow = requested.elapsed() >= SLOW_REQUEST;
         let lines = match page {
-            // The pages of a large cluster would occupy a thread of the runtime for seconds.
-            Ok(page) => spawn_blocking(move || without_details(&page))
-                .await
-                .map_err(|error| error.to_string()),
+            Ok(page) => self.client.process(move || without_details(&page)).await,
             Err(reason) => Err(reason),
         };
         let reading = lines.map(|lines| MetricsReading {
