@@ -13,6 +13,9 @@
 //!
 //! A reported flush raises the checkpoint at once, without waiting for a tick. With many sidecars, further rises may wait for the next tick.
 
+#[cfg(test)]
+mod load_tests;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
