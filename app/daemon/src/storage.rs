@@ -27,6 +27,8 @@ use crate::serve::OpenStorage;
 const COPY_PREFIX: &str = "TIKV_PITR_COPY_";
 /// How long a storage client is reused. A new one reads the credentials again.
 const CLIENT_LIFETIME: Duration = Duration::from_secs(60);
+/// The clients that are cached at most. Each task has its own.
+const MAX_CLIENTS: usize = 32;
 
 /// Opens the snapshot of `--snapshot`, unless it belongs to another history than the log. Also returns the doubt about that which
 /// `accept_gaps` has overridden.
@@ -82,7 +84,7 @@ pub fn opener(config: &Config) -> OpenStorage {
 /// Like [`opener`], for frequent callers: they share the client of a remote storage, and thus its connections.
 pub(crate) fn caching_opener(config: &Config) -> OpenStorage {
     let config = config.clone();
-    let cache = ClientCache(Mutex::new(None));
+    let cache = ClientCache(Mutex::default());
     Arc::new(move |info| {
         let open = || open_for_serve(info, &config.storage);
         let backend = info.storage.as_ref().and_then(|it| it.backend.as_ref());
@@ -94,8 +96,8 @@ pub(crate) fn caching_opener(config: &Config) -> OpenStorage {
     })
 }
 
-/// The client that was opened last, for which task, and when.
-struct ClientCache<T>(Mutex<Option<(T, StreamBackupTaskInfo, Instant)>>);
+/// The clients, for which task each was opened, and when. The oldest is first.
+struct ClientCache<T>(Mutex<Vec<(T, StreamBackupTaskInfo, Instant)>>);
 
 impl<T: Clone> ClientCache<T> {
     fn get_or_open(
@@ -105,15 +107,16 @@ impl<T: Clone> ClientCache<T> {
         open: impl FnOnce() -> Result<T, StorageError>,
     ) -> Result<T, StorageError> {
         let mut cached = self.0.lock();
-        if let Some((client, task, opened_at)) = cached.as_ref()
-            && task == info
-            && now.duration_since(*opened_at) < CLIENT_LIFETIME
-        {
+        cached.retain(|(_, _, opened_at)| now.duration_since(*opened_at) < CLIENT_LIFETIME);
+        if let Some((client, ..)) = cached.iter().find(|(_, task, _)| task == info) {
             return Ok(client.clone());
         }
 
         let client = open()?;
-        *cached = Some((client.clone(), info.clone(), now));
+        if cached.len() == MAX_CLIENTS {
+            cached.remove(0);
+        }
+        cached.push((client.clone(), info.clone(), now));
         Ok(client)
     }
 }
@@ -227,8 +230,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_client_is_reused_for_the_same_task_until_it_expires() {
-        let (cache, start) = (ClientCache(Mutex::new(None)), Instant::now());
+    fn each_task_reuses_its_client_until_it_expires_or_the_cache_is_full() {
+        let (cache, start) = (ClientCache(Mutex::default()), Instant::now());
         let get = |start_ts: u64, seconds: u64, new: u32| {
             let info = StreamBackupTaskInfo {
                 start_ts,
@@ -242,5 +245,12 @@ mod tests {
         assert_eq!(get(7, 59, 2), 1);
         assert_eq!(get(7, 60, 3), 3);
         assert_eq!(get(8, 61, 4), 4);
+        assert_eq!([get(7, 62, 5), get(8, 62, 6)], [3, 4]);
+
+        for task in 1..MAX_CLIENTS as u64 {
+            get(100 + task, 63, 0);
+        }
+        assert_eq!(cache.0.lock().len(), MAX_CLIENTS);
+        assert_eq!([get(8, 64, 7), get(7, 64, 8)], [4, 8]);
     }
 }
