@@ -5,7 +5,7 @@ use futures::future::BoxFuture;
 use pitr_cluster::tasks::Task;
 use pitr_format::{EncodedRange, Ts};
 use pitr_observer::Flusher;
-use pitr_storage::{SharedStorage, StorageError};
+use pitr_storage::{ObjectInfo, SharedStorage, StorageError};
 
 use crate::{CaptureError, Feed};
 
@@ -71,6 +71,9 @@ pub trait Source: Send + Sync {
 
     /// Returns the future that sends the changes. It is spawned, and dropped when the session ends.
     fn start(&mut self, feed: Feed) -> BoxFuture<'static, Interruption>;
+
+    /// Called after each flush, with its meta.
+    fn flushed(&mut self, _meta: ObjectInfo) {}
 
     /// Called about ten times a second between flushes, with an estimate of PD's time and the failure that is being retried.
     fn tick(&mut self, _feed: &Feed, _now: Ts, _failure: Option<&str>) {}

@@ -1,11 +1,13 @@
 //! Sorts the older log in the background, so that restores of a long time read it faster: each sidecar that of its store, and the process
-//! with the other jobs what they left.
+//! with the other jobs what they left. Only that process compares all flushes with all parts, so that the requests of the whole cluster
+//! are linear in the stores.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use pitr_archive::sorted::pace::Limits;
-use pitr_archive::sorted::{SortRequest, SortedReport, remove_useless};
+use pitr_archive::sorted::{SortRequest, SortedReport, StoreMetas, remove_useless};
 use pitr_archive::{Archive, Damage};
 use pitr_failure::{Code, Failure};
 use pitr_foundation::Source;
@@ -33,14 +35,17 @@ pub struct Flushes {
     stores: Option<BTreeSet<u64>>,
     /// At least so old.
     age: Duration,
+    /// Set in the sidecar that writes them.
+    own: Option<Arc<StoreMetas>>,
 }
 
 impl Flushes {
-    /// Those of one store.
-    pub fn of_store(store_id: u64) -> Self {
+    /// Those of one store. Its writer has to add each new meta to `metas`.
+    pub fn of_store(metas: Arc<StoreMetas>) -> Self {
         Flushes {
-            stores: Some(BTreeSet::from([store_id])),
+            stores: Some(BTreeSet::from([metas.store_id()])),
             age: AGE,
+            own: Some(metas),
         }
     }
 
@@ -49,6 +54,7 @@ impl Flushes {
         Flushes {
             stores: Some(stores),
             age: Duration::ZERO,
+            own: None,
         }
     }
 
@@ -58,7 +64,11 @@ impl Flushes {
             Source::Cdc => LEFT_AGE,
             Source::Builtin | Source::Embedded => AGE,
         };
-        Flushes { stores: None, age }
+        Flushes {
+            stores: None,
+            age,
+            own: None,
+        }
     }
 }
 
@@ -134,12 +144,17 @@ impl LogSorting {
         workspace: Workspace,
         backlog: Option<Backlog>,
     ) -> Result<Option<(SortedReport, Backlog)>, Failure> {
-        let archive = Archive::open(storage, workspace.env).await?;
+        let own = self.flushes.own;
+        let archive = match &own {
+            Some(own) => Archive::open_for_store(storage, workspace.env, own.store_id()).await?,
+            None => Archive::open(storage, workspace.env).await?,
+        };
         let Some(checkpoint) = archive.info.log_max else {
             return Ok(None);
         };
-        // A sidecar need not be allowed to delete.
-        if is_check_due
+        let looks_back = is_check_due && own.is_none();
+        // This process need not be allowed to delete.
+        if looks_back
             && backlog.is_none()
             && let Err(error) = remove_useless(archive.storage()).await
         {
@@ -148,16 +163,17 @@ impl LogSorting {
         let age = u64::try_from(self.flushes.age.as_millis()).unwrap_or(u64::MAX);
         let request = SortRequest {
             stores: self.flushes.stores,
-            looks_back: is_check_due,
+            looks_back,
             until: checkpoint.earlier(age),
             part_bytes: compact::PART_BYTES,
             least_bytes: self.min_bytes,
             temp_dir: workspace.temp_dir,
             limits: self.limits,
         };
-        let mut backlog = match backlog {
-            Some(backlog) => backlog,
-            None => Backlog::find(&archive, &request).await?,
+        let mut backlog = match (backlog, &own) {
+            (Some(backlog), _) => backlog,
+            (None, Some(own)) => Backlog::of(own.unsorted(&archive, &request).await?),
+            (None, None) => Backlog::find(&archive, &request).await?,
         };
         let sorted = backlog.sort_next(&archive, &request).await;
 
@@ -175,6 +191,8 @@ impl LogSorting {
 /// No retry would bring these files back. They are reported as a loss of the archive, and not as a failure of this job, unless
 /// they cannot be recorded.
 async fn record_losses(task: &str, archive: Archive, lost: Vec<Damage>) -> Result<(), Failure> {
+    // The sorter of a store has read only its own checkpoint.
+    let archive = Archive::open(archive.storage().clone(), archive.env().clone()).await?;
     let watch = Watch::of(&archive).await?;
     let timeline = Timeline::of(archive).await?;
 
@@ -206,13 +224,18 @@ mod tests {
     use pitr_format::meta::{build_group, build_metadata, encode_metadata};
     use pitr_format::object_name::{self, MetaName};
     use pitr_format::slice::{SliceBuilder, SliceId};
+    use pitr_format::sorted_part::SORTED_DIR;
     use pitr_format::{Cf, EncodedKey, KvRecord, OpKind, RecordBatch, Ts};
-    use pitr_storage::fault::{FaultPlan, FaultyStorage, When};
+    use pitr_storage::fault::{Call, Fault, FaultPlan, FaultyStorage, Rule, When};
 
     use super::*;
 
     const STORE: u64 = 4;
     const HOUR: u64 = 3_600_000;
+
+    fn of_store(store_id: u64) -> Flushes {
+        Flushes::of_store(Arc::new(StoreMetas::new(store_id)))
+    }
 
     /// The log of a store: more than is worth a part, flushed at this hour, with a checkpoint three hours later.
     async fn log(hour: u64) -> SharedStorage {
@@ -280,14 +303,92 @@ mod tests {
         let young = Flushes {
             stores: None,
             age: Duration::from_secs(4 * 3600),
+            own: None,
         };
         assert_eq!(sort(young, false).await, 0);
-        assert_eq!(sort(Flushes::of_store(STORE + 1), false).await, 0);
-        assert_eq!(sort(Flushes::of_store(STORE), false).await, 1);
+        assert_eq!(sort(of_store(STORE + 1), false).await, 0);
+        assert_eq!(sort(of_store(STORE), false).await, 1);
         for is_check_due in [false, true] {
-            assert_eq!(sort(Flushes::of_store(STORE), is_check_due).await, 0);
+            assert_eq!(sort(of_store(STORE), is_check_due).await, 0);
         }
         assert!(sorted_bytes.get() > 0);
+    }
+
+    #[tokio::test]
+    async fn a_sidecar_lists_the_metas_once_and_reads_nothing_of_other_stores() {
+        let inner = log(9).await;
+        let meta = inner.list(object_name::META_DIR).await.unwrap().remove(0);
+        let content = inner.get(&meta.path).await.unwrap();
+        inner.delete(&meta.path).await.unwrap();
+        let own_checkpoint = object_name::checkpoint_path(STORE);
+        let checkpoint = inner.get(&own_checkpoint).await.unwrap();
+        let other_checkpoint = object_name::checkpoint_path(STORE * 10);
+        inner
+            .put(&other_checkpoint, checkpoint.into())
+            .await
+            .unwrap();
+
+        let names = Arc::new(std::sync::Mutex::new(Vec::new()));
+        let recorded = |call| {
+            let names = names.clone();
+            Rule::always(call, Fault::Delay(Duration::ZERO)).on_names(move |name| {
+                names.lock().unwrap().push(name.to_owned());
+                false
+            })
+        };
+        let plan = FaultPlan::none()
+            .with(recorded(Call::Read))
+            .with(recorded(Call::List));
+        let storage: SharedStorage = FaultyStorage::new(inner.clone(), plan);
+
+        let metas = Arc::new(StoreMetas::new(STORE));
+        let sort = async || {
+            let workspace = Workspace {
+                env: pitr_archive::Env::default(),
+                temp_dir: std::env::temp_dir(),
+                tables: None,
+            };
+            let job = LogSorting::new(Flushes::of_store(metas.clone()), Limits::default(), 1);
+            let sorted = job.sort_part("daily", storage.clone(), true, workspace, None);
+            sorted.await.unwrap().map_or(0, |(part, _)| part.flushes)
+        };
+        let count = |wanted: &str| {
+            let names = names.lock().unwrap();
+            names.iter().filter(|name| *name == wanted).count()
+        };
+
+        assert_eq!(sort().await, 0);
+        let listings = count(object_name::META_DIR);
+        assert!(listings > 0);
+
+        inner.put(&meta.path, content.into()).await.unwrap();
+        metas.add(meta);
+        assert_eq!([sort().await, sort().await], [1, 0]);
+
+        assert_eq!(count(object_name::META_DIR), listings);
+        assert!(count(&own_checkpoint) > 0);
+        for shared in [
+            &other_checkpoint[..],
+            object_name::CHECKPOINT_DIR,
+            SORTED_DIR,
+        ] {
+            assert_eq!(count(shared), 0, "{shared}");
+        }
+        assert_eq!(inner.list(SORTED_DIR).await.unwrap().len(), 1);
+        assert_eq!(
+            remove_useless(&inner).await.unwrap(),
+            0,
+            "the part fits the log"
+        );
+    }
+
+    #[tokio::test]
+    async fn a_store_without_a_checkpoint_uses_those_of_the_others() {
+        let opened = Archive::open_for_store(log(9).await, Default::default(), STORE + 1).await;
+        assert_eq!(
+            opened.unwrap().info.log_max,
+            Some(Ts::compose(12 * HOUR, 0))
+        );
     }
 
     #[tokio::test]
@@ -300,7 +401,7 @@ mod tests {
                 temp_dir: std::env::temp_dir(),
                 tables: None,
             };
-            let job = LogSorting::new(Flushes::of_store(STORE), Limits::default(), 1);
+            let job = LogSorting::new(of_store(STORE), Limits::default(), 1);
             let sorted = job.sort_part("daily", storage, false, workspace, None);
             sorted.await.map(drop)
         };

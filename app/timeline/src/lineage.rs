@@ -53,6 +53,18 @@ pub async fn check_cluster(
     }
 }
 
+/// [`check_cluster`] for a sidecar that writes the log of `task`, and has made the whole check when it began. As before a flush, only
+/// the checkpoint of its own store is read, unless that is suspicious.
+pub async fn check_store(
+    cluster: &Cluster,
+    archive: &SharedStorage,
+    task: &Task,
+    store_id: u64,
+) -> Result<(), Failure> {
+    terms::refuse_others(&*cluster.pd, &cluster.etcd, archive).await?;
+    Ok(history::check_store(&cluster.tasks, archive, task, store_id).await?)
+}
+
 /// Whether [`check_cluster`] has found another history, and did not merely fail to compare.
 pub fn is_other_history(failure: &Failure) -> bool {
     matches!(failure.code, Code::HistoryForked | Code::ArchiveHeld)

@@ -68,16 +68,17 @@ impl ArchiveInfo {
         storage: &dyn Storage,
         clock: &dyn Clock,
     ) -> Result<ArchiveInfo, ArchiveError> {
-        Ok(ArchiveInfo::read_all(storage, clock).await?.0)
+        Ok(ArchiveInfo::read_all(storage, clock, None).await?.0)
     }
 
-    /// [`ArchiveInfo::read`], with the catalog and the claim that it was read with.
+    /// [`ArchiveInfo::read`], with the catalog and the claim that it was read with. `store` limits the checkpoints to that of one store.
     pub(super) async fn read_all(
         storage: &dyn Storage,
         clock: &dyn Clock,
+        store: Option<u64>,
     ) -> Result<(ArchiveInfo, Catalog, Option<Claim>), ArchiveError> {
         let root = Root { storage, clock };
-        let (checkpoints, mut bad_checkpoints) = root.checkpoints().await?;
+        let (checkpoints, mut bad_checkpoints) = root.checkpoints(store).await?;
         let stored_claim = StandingClaim::read_object(storage).await?;
         // After the checkpoints, so that the catalog has every gap that began before them.
         let (stored_meta, catalog) = root.head().await?;
@@ -286,9 +287,14 @@ impl Root<'_> {
     }
 
     /// The checkpoints with their paths, and the objects that cannot be decoded.
-    async fn checkpoints(&self) -> Result<(Vec<(String, Ts)>, Vec<String>), StorageError> {
+    async fn checkpoints(
+        &self,
+        store: Option<u64>,
+    ) -> Result<(Vec<(String, Ts)>, Vec<String>), StorageError> {
         let (mut found, mut bad, mut archived) = (Vec::new(), Vec::new(), None);
-        let mut listed = self.storage.list(object_name::CHECKPOINT_DIR).await?;
+        let own = store.map(object_name::checkpoint_path);
+        let prefix = own.as_deref().unwrap_or(object_name::CHECKPOINT_DIR);
+        let mut listed = self.storage.list(prefix).await?;
         listed.retain(|object| original(&object.path).ends_with(object_name::CHECKPOINT_SUFFIX));
         let mut has_copy_checkpoint = false;
         // A copy in a bucket that forbids deletions has thousands, so those are read only until one is valid.

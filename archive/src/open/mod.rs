@@ -63,12 +63,36 @@ pub struct Archive {
 impl Archive {
     /// Reads `backupmeta`, the catalog, the checkpoints and the safepoint, no `.meta`.
     pub async fn open(storage: SharedStorage, env: Env) -> Result<Archive, ArchiveError> {
+        Archive::read(storage, env, None).await
+    }
+
+    /// Like [`Archive::open`], but reads only the checkpoint of this store if it has a valid one, so the log may seem to end earlier.
+    /// It is for work that every sidecar repeats, which would otherwise grow with the square of the stores.
+    #[doc(hidden)]
+    pub async fn open_for_store(
+        storage: SharedStorage,
+        env: Env,
+        store_id: u64,
+    ) -> Result<Archive, ArchiveError> {
+        // Boxed, or the caller's future would hold this large one.
+        let archive = Box::pin(Archive::read(storage.clone(), env.clone(), Some(store_id))).await?;
+        if archive.info.log_max.is_some() {
+            return Ok(archive);
+        }
+        Box::pin(Archive::open(storage, env)).await
+    }
+
+    async fn read(
+        storage: SharedStorage,
+        env: Env,
+        store: Option<u64>,
+    ) -> Result<Archive, ArchiveError> {
         let root = info::Root {
             storage: storage.as_ref(),
             clock: env.clock.as_ref(),
         };
         let (read, replicated) = tokio::join!(
-            ArchiveInfo::read_all(root.storage, root.clock),
+            ArchiveInfo::read_all(root.storage, root.clock, store),
             root.replicated_checkpoint()
         );
         let (mut info, catalog, claim) = read?;

@@ -19,9 +19,11 @@ mod records;
 pub mod recover;
 mod request;
 mod segment;
+mod store_metas;
 pub mod write;
 
 pub use parts::remove_useless;
 pub use recover::recover;
 pub use segment::Unsorted;
+pub use store_metas::StoreMetas;
 pub use write::{SortError, SortRequest, SortedReport, sort_next};

@@ -36,7 +36,14 @@ pub(super) fn flush_of(path: &str) -> Option<(u64, Ts)> {
 pub(crate) async fn list(
     storage: &dyn Storage,
 ) -> Result<Vec<(SortedPartName, ObjectInfo)>, StorageError> {
-    let listed = if_exists(storage.list(SORTED_DIR).await)?.unwrap_or_default();
+    list_below(storage, SORTED_DIR).await
+}
+
+async fn list_below(
+    storage: &dyn Storage,
+    prefix: &str,
+) -> Result<Vec<(SortedPartName, ObjectInfo)>, StorageError> {
+    let listed = if_exists(storage.list(prefix).await)?.unwrap_or_default();
     let named = |object: ObjectInfo| Some((SortedPartName::parse(&object.path)?, object));
     let mut parts: Vec<_> = listed.into_iter().filter_map(named).collect();
     parts.sort_by_key(|(name, _)| (name.store_id, name.after, Reverse(name.until), name.id));
@@ -53,6 +60,16 @@ pub(super) async fn sorted_until(
         *known = name.until.max(*known);
     }
     Ok(newest)
+}
+
+/// The newest flush of one store that is in a part; zero if it has none.
+pub(super) async fn store_sorted_until(
+    storage: &SharedStorage,
+    store_id: u64,
+) -> Result<Ts, StorageError> {
+    let parts = list_below(storage.as_ref(), &format!("{SORTED_DIR}{store_id}/")).await?;
+    let newest = parts.iter().map(|(name, _)| name.until).max();
+    Ok(newest.unwrap_or_default())
 }
 
 /// Parts by store, for finding those of a flush.

@@ -73,6 +73,15 @@ impl Unsorted {
             let newest = newest_unsorted(storage, request.stores.as_ref()).await?;
             (newest, Vec::new())
         };
+        Ok(Unsorted::select(metas, parts, request))
+    }
+
+    /// Those of `metas` that are asked for.
+    pub(super) fn select(
+        metas: Vec<ObjectInfo>,
+        parts: Vec<SortedPartName>,
+        request: &SortRequest,
+    ) -> Self {
         let mut stores = BTreeMap::<u64, VecDeque<(Ts, ObjectInfo)>>::new();
         for meta in metas {
             let Some((store_id, flush_ts)) = flush_of(&meta.path) else {
@@ -87,7 +96,7 @@ impl Unsorted {
         for metas in stores.values_mut() {
             metas.make_contiguous().sort();
         }
-        Ok(Unsorted { stores, parts })
+        Unsorted { stores, parts }
     }
 
     /// The number of flushes that are left.

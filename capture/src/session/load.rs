@@ -219,6 +219,7 @@ impl LogStart<'_> {
             frontier: publisher.frontier(),
             clock: clock.clone(),
             is_closing: false,
+            durable_meta: None,
         };
         let schedule = FlushSchedule::new(flush_interval, file_size_limit, env.clock.now());
         context.reporter.report(task, Event::Started);

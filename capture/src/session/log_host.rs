@@ -8,6 +8,7 @@ use pitr_cluster::pd::PdClient;
 use pitr_format::Ts;
 use pitr_observer::log_writer::StepError;
 use pitr_observer::{FlushedProof, Generation, LogHost, SharedFrontier};
+use pitr_storage::ObjectInfo;
 
 use super::lag::LagClock;
 use crate::CaptureError;
@@ -20,6 +21,8 @@ pub(crate) struct ClusterLogHost {
     pub clock: Arc<LagClock>,
     /// The task is gone, and its checkpoint in PD with it.
     pub is_closing: bool,
+    /// The meta of the last flush, until the session takes it.
+    pub durable_meta: Option<ObjectInfo>,
 }
 
 #[async_trait]
@@ -56,7 +59,10 @@ impl LogHost for ClusterLogHost {
         let archive = self.authority.archive();
         let found = archive.head(proof.meta_path()).await;
         match found.map_err(|error| StepError::Retry(error.into()))? {
-            Some(_) => Ok(()),
+            Some(meta) => {
+                self.durable_meta = Some(meta);
+                Ok(())
+            }
             None => Err(StepError::Restart(CaptureError::FlushMissing {
                 place: format!("{} in {}", proof.meta_path(), archive.uri()),
             })),

@@ -158,6 +158,9 @@ impl Session {
                 }
                 Ok(Step::Flushed) => {
                     self.has_flushed = true;
+                    if let Some(meta) = self.writer.host_mut().durable_meta.take() {
+                        self.source.flushed(meta);
+                    }
                     self.report(Event::Flushed);
                     Duration::ZERO
                 }

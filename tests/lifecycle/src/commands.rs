@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::LocalBoxFuture;
+use pitr_archive::sorted::StoreMetas;
 use pitr_archive::sorted::pace::Limits;
 use pitr_failure::Failure;
 use pitr_format::lock::TRUNCATING;
@@ -267,8 +268,9 @@ impl World {
                 Command::Upkeep => self.host().run(Index::default()).await?,
                 Command::SortJob => {
                     *promised_from = Some(Ts::ZERO);
+                    let flushes = Flushes::of_store(Arc::new(StoreMetas::new(1)));
                     self.host()
-                        .run(LogSorting::new(Flushes::of_store(1), Limits::default(), 1))
+                        .run(LogSorting::new(flushes, Limits::default(), 1))
                         .await?;
                 }
                 Command::VolumeSortJob => {

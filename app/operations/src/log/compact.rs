@@ -120,10 +120,16 @@ pub struct Backlog {
 impl Backlog {
     /// Lists the flushes that a request selects.
     pub async fn find(archive: &Archive, request: &SortRequest) -> Result<Self, Failure> {
-        Ok(Backlog {
-            unsorted: Unsorted::find(archive.storage(), request).await?,
+        let unsorted = Unsorted::find(archive.storage(), request).await?;
+        Ok(Backlog::of(unsorted))
+    }
+
+    /// Of flushes that are known already.
+    pub fn of(unsorted: Unsorted) -> Self {
+        Backlog {
+            unsorted,
             skipped: Vec::new(),
-        })
+        }
     }
 
     /// Writes the next part, if there is one. A log file that is damaged or in an archive tier prevents only its own part.

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use futures::future::BoxFuture;
+use pitr_archive::sorted::StoreMetas;
 use pitr_capture::host::{Host, Interruption, Source};
 use pitr_capture::task_state::{self, HeldBy};
 use pitr_capture::{BackgroundTask, CaptureError, Feed, members};
@@ -18,7 +19,7 @@ use pitr_operations::preflight::{
     Command, FREQUENT_FLUSHES, ONE_WRITER_PER_STORE, Preflight, STABLE_TIKV,
 };
 use pitr_proto::metapb;
-use pitr_storage::{SharedStorage, StorageError};
+use pitr_storage::{ObjectInfo, SharedStorage, StorageError};
 use pitr_timeline::archive;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
@@ -54,6 +55,7 @@ impl Host for SidecarHost {
         preflight.require(&ONE_WRITER_PER_STORE, alone)?;
 
         Ok(Box::new(ChangeStream {
+            metas: Arc::new(StoreMetas::new(capture.store.id)),
             capture,
             task: task.clone(),
             stores,
@@ -76,6 +78,8 @@ struct ChangeStream {
     preflight: Preflight,
     blockers: CheckpointBlockers,
     rate: Rate,
+    /// For the job that sorts the log of the store.
+    metas: Arc<StoreMetas>,
 }
 
 #[async_trait]
@@ -131,7 +135,7 @@ impl Source for ChangeStream {
             .settings
             .jobs
             .clone()
-            .run_for_store(self.task.clone(), capture.store.id);
+            .run_for_store(self.task.clone(), self.metas.clone());
         Box::pin(async move {
             let _running = [
                 BackgroundTask::spawn(stores.run()),
@@ -144,6 +148,12 @@ impl Source for ChangeStream {
                 restore = restores.wait_begin(), if restores_abort_stores => suspension(&restore),
             }
         })
+    }
+
+    fn flushed(&mut self, meta: ObjectInfo) {
+        if self.capture.settings.jobs.sorts_log() {
+            self.metas.add(meta);
+        }
     }
 
     fn tick(&mut self, feed: &Feed, now: Ts, failure: Option<&str>) {

@@ -18,6 +18,7 @@ mod upkeep;
 
 use std::sync::Arc;
 
+use pitr_archive::sorted::StoreMetas;
 use pitr_archive::sorted::pace::Limits;
 use pitr_authority::process::host_name;
 use pitr_budget::MemoryBudget;
@@ -155,8 +156,9 @@ impl JobRunner {
     }
 
     /// Runs the jobs for the log of one store, until the future is dropped.
-    pub async fn run_for_store(self, task: Task, store_id: u64) {
-        let Some(sorting) = self.sorting(Flushes::of_store(store_id)) else {
+    pub async fn run_for_store(self, task: Task, metas: Arc<StoreMetas>) {
+        let store_id = metas.store_id();
+        let Some(sorting) = self.sorting(Flushes::of_store(metas)) else {
             return;
         };
         let previous = record::previous(&self.cluster, &task, Some(store_id)).await;
@@ -179,10 +181,12 @@ impl JobRunner {
         ))
     }
 
+    pub fn sorts_log(&self) -> bool {
+        self.config.log_sorting.enable
+    }
+
     fn sorting(&self, flushes: Flushes) -> Option<LogSorting> {
-        self.config
-            .log_sorting
-            .enable
+        self.sorts_log()
             .then(|| LogSorting::new(flushes, self.sorting_limits(), compact::LEAST_BYTES))
     }
 

@@ -75,8 +75,10 @@ impl TaskHost {
     /// A clone, or the cluster after a rollback, has the same tasks and settings, and would delete from the archive of the original.
     pub(super) async fn check_owner(&self) -> Result<(), Failure> {
         let (cluster, archive) = (&self.runner.cluster, self.open_archive()?);
-        lineage::check_cluster(cluster, &archive).await?;
-        Ok(())
+        match self.results.store_id {
+            Some(store_id) => lineage::check_store(cluster, &archive, &self.task, store_id).await,
+            None => lineage::check_cluster(cluster, &archive).await.map(drop),
+        }
     }
 
     /// Waits until `pause` has passed on this machine or on PD. The ages of snapshots are measured by PD, and the timers of a machine
