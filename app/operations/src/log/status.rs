@@ -5,7 +5,7 @@ use std::fmt;
 use std::time::Duration;
 
 use futures::stream::{StreamExt, TryStreamExt, iter};
-use pitr_archive::open::ArchiveInfo;
+use pitr_archive::open::{Archive, ArchiveInfo};
 use pitr_authority::archive_identity;
 use pitr_authority::history::FORK_CODE;
 pub use pitr_capture::broken_task::GAP_CODE;
@@ -323,8 +323,21 @@ impl ArchiveReading {
         storage: Result<SharedStorage, StorageError>,
         limit: Duration,
     ) -> Result<Self, String> {
+        ArchiveReading::read_with(storage, None, limit).await
+    }
+
+    /// Like [`ArchiveReading::read`]. With `newest_store`, the log ends at the checkpoint of that store, and no other one is read.
+    pub async fn read_with(
+        storage: Result<SharedStorage, StorageError>,
+        newest_store: Option<u64>,
+        limit: Duration,
+    ) -> Result<Self, String> {
         let reading = async {
-            let timeline = Timeline::open(storage?, Default::default()).await?;
+            let (storage, env) = (storage?, Default::default());
+            let timeline = match newest_store {
+                Some(id) => Timeline::of(Archive::open_for_store(storage, env, id).await?).await?,
+                None => Timeline::open(storage, env).await?,
+            };
             if timeline.info().backup_meta.is_none() {
                 archive_identity::check_presence(timeline.storage()).await?;
             }

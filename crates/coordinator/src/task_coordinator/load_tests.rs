@@ -59,7 +59,7 @@ struct Rig {
 impl Rig {
     async fn new() -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let playground = Playground::start(PlaygroundConfig::new(dir.path())).unwrap();
+        let playground = Playground::start(PlaygroundConfig::new(dir.path().join("data"))).unwrap();
         let address = playground.pd_addr().to_string();
         let pd = PdClient::connect(&[address]).await.unwrap();
         let now = pd.tso().await.unwrap();

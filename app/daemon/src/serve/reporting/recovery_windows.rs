@@ -136,7 +136,14 @@ impl RecoveryWindows {
             .await
             .ok()?
             .pop();
-        let read = ArchiveReading::read((self.open_storage)(&task.info), READ_TIMEOUT).await;
+        // All sidecars read at once after the first checkpoint and after a gap, which longer intervals do not spread.
+        let newest_store = published
+            .iter()
+            .max_by_key(|(_, at)| *at)
+            .map(|(store, _)| *store)
+            .filter(|_| self.reports.board.interval_factor() > 1);
+        let storage = (self.open_storage)(&task.info);
+        let read = ArchiveReading::read_with(storage, newest_store, READ_TIMEOUT).await;
         let backoff = RETRY_INTERVAL.saturating_mul(2_u32.saturating_pow(failures));
         let (interval, failures) = match &read {
             Ok(read) if has_flushed && read.facts.window().defect().is_none() => (READ_INTERVAL, 0),
