@@ -1,15 +1,16 @@
-//! TiKV's own log backup, for one task. An imitated sidecar reports its progress in the same way, but writes no log files.
+//! TiKV's own log backup, for one task. An imitated sidecar reports its progress in the same way, and writes metas without log files.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::{Buf, Bytes};
+use pitr_format::chain::{ChainLink, ChainNote, CoveredRange, EarlierMetas};
 use pitr_format::meta::{build_group, build_metadata};
 use pitr_format::object_name::{MetaName, checkpoint_path, log_path};
 use pitr_format::slice::{SliceBuilder, SliceId, classify};
 use pitr_format::write_cf::WriteRecord;
-use pitr_format::{Cf, EncodedKey, OpKind, RecordBatch, Ts};
+use pitr_format::{Cf, EncodedKey, EncodedRange, OpKind, RecordBatch, Ts, r_keys};
 use pitr_proto::backup::StreamBackupTaskInfo;
 use pitr_proto::backup::storage_backend::Backend;
 use pitr_proto::logbackup as pb;
@@ -46,6 +47,8 @@ pub struct State {
     /// The content of its `.ts` object.
     published: u64,
     subscribers: Vec<mpsc::Sender<Bytes>>,
+    /// The start of the task for which an imitated sidecar has written metas, and these metas.
+    chain: (u64, Vec<EarlierMetas>),
 }
 
 impl State {
@@ -128,11 +131,6 @@ async fn flush(cluster: &Cluster, store: &Store) -> Result<Option<Task>> {
     let is_published = {
         let log = &mut store.state.lock().log;
         if now > log.checkpoint {
-            if cluster.real_sidecars.load(Relaxed) == 0 {
-                write_files(cluster, store.id, &task, log, Ts::new(now))?;
-            }
-            log.flushes += 1;
-            log.checkpoint = now;
             log.flushed = cluster
                 .regions
                 .read()
@@ -140,6 +138,13 @@ async fn flush(cluster: &Cluster, store: &Store) -> Result<Option<Task>> {
                 .values()
                 .cloned()
                 .collect();
+            if cluster.real_sidecars.load(Relaxed) == 0 {
+                write_files(cluster, store.id, &task, log, Ts::new(now))?;
+            } else {
+                write_sidecar_meta(cluster, store.id, &task, log, Ts::new(now));
+            }
+            log.flushes += 1;
+            log.checkpoint = now;
 
             let mut subscribers = std::mem::take(&mut log.subscribers);
             subscribers.retain(|subscriber| log.notify(subscriber));
@@ -212,6 +217,36 @@ fn write_files(cluster: &Cluster, store: u64, task: &Task, log: &mut State, now:
         metadata.encode_to_vec().into(),
     );
     Ok(())
+}
+
+/// Writes the meta of an idle sidecar. Without it, `serve` would find a gap for the regions of the store, and take a snapshot.
+fn write_sidecar_meta(cluster: &Cluster, store: u64, task: &Task, log: &mut State, now: Ts) {
+    if log.chain.0 != task.start_ts {
+        log.chain = (task.start_ts, Vec::new());
+    }
+    let earlier = &mut log.chain.1;
+    let link = ChainLink {
+        writer: r_keys::writer_id(store),
+        number: 1 + earlier.iter().map(|metas| metas.count).sum::<u64>(),
+    };
+    let covered = log.flushed.iter().map(|region| CoveredRange {
+        range: EncodedRange::new(region.start.clone(), region.end.clone()),
+        from: Ts::new(task.start_ts),
+        to: now,
+    });
+    let note = ChainNote {
+        earlier: earlier.clone(),
+        covered: covered.collect(),
+        ..ChainNote::default()
+    };
+    EarlierMetas::push(earlier, EarlierMetas::one(now, Ts::ZERO));
+
+    let metadata = build_metadata(store, Ts::new(task.checkpoint), Vec::new());
+    let name = link.add_to(&MetaName::of_flush(now, &metadata).write());
+    cluster.bucket.put(
+        format!("{}/{name}", task.prefix),
+        note.append_to(&metadata.encode_to_vec(), ""),
+    );
 }
 
 pub async fn flush_now(
