@@ -216,7 +216,8 @@ class Cases:
             # This measurement only remains if the load fails.
             with self.cluster.measure(usage):
                 self.cluster.spawn("follower", 1, "standby", "follow", "-s", other.archive(source.task))
-                self.cluster.wait("the standby is loaded", self.has_position, pause_seconds=2)
+                # Each check starts a process, which competes with the load.
+                self.cluster.wait("the standby is loaded", self.has_position, pause_seconds=max(2, self.settings.regions / 100_000))
             self.cluster.stop("follower")
 
             before = other.counts()

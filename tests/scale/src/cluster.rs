@@ -9,6 +9,7 @@ use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 use pitr_proto::kvrpcpb::LockInfo;
 use serde::Deserialize;
+use tokio::runtime::Handle;
 
 use crate::counts::Counts;
 use crate::pd::Pd;
@@ -54,8 +55,8 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Returns when PD has received all stores and regions.
-    pub async fn start(config: Config) -> Result<Arc<Self>> {
+    /// Returns when PD has received all stores and regions. The fronts of PD run on `fronts`.
+    pub async fn start(config: Config, fronts: &Handle) -> Result<Arc<Self>> {
         let store_count = config.store_ports.len() as u64;
         if store_count < 3 || config.regions == 0 || config.flush_seconds == 0 {
             return Err("a cluster needs three stores, a region and a flush interval".into());
@@ -90,7 +91,9 @@ impl Cluster {
         cluster.pd.region_heartbeats(regions).await?;
 
         for (client, port) in (1..).zip(&cluster.config.front_ports) {
-            front::start(cluster.clone(), client, *port).await?;
+            fronts
+                .spawn(front::start(cluster.clone(), client, *port))
+                .await??;
         }
         s3::start(cluster.clone()).await?;
         tokio::spawn(log::follow_task(cluster.clone()));

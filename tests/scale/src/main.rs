@@ -23,6 +23,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use serde::Deserialize;
 use serde_json::Value;
+use tokio::runtime::{Builder, Runtime};
 
 use crate::cluster::{Cluster, Config};
 
@@ -90,16 +91,25 @@ async fn execute(cluster: &Arc<Cluster>, command: Command) -> Result<Value> {
     Ok(Value::Null)
 }
 
+fn runtime(threads: usize) -> std::io::Result<Runtime> {
+    Builder::new_multi_thread()
+        .worker_threads(threads)
+        .enable_all()
+        .build()
+}
+
 fn main() -> Result<()> {
-    let runtime = tokio::runtime::Runtime::new()?;
+    // A request to PD must not wait behind the work of a hundred stores. More threads would mostly wake each other.
+    let threads = (std::thread::available_parallelism()?.get() / 2).max(1);
+    let (stores, fronts) = (runtime(threads)?, runtime(1)?);
     let mut lines = std::io::stdin().lines();
     let config: Config = serde_json::from_str(&lines.next().ok_or("no configuration")??)?;
 
-    let cluster = runtime.block_on(Cluster::start(config))?;
+    let cluster = stores.block_on(Cluster::start(config, fronts.handle()))?;
     println!("null");
 
     for line in lines {
-        let reply = runtime.block_on(execute(&cluster, serde_json::from_str(&line?)?))?;
+        let reply = stores.block_on(execute(&cluster, serde_json::from_str(&line?)?))?;
         println!("{reply}");
     }
     Ok(())

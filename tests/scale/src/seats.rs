@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::future::try_join_all;
@@ -26,6 +26,8 @@ const QUEUES: [&str; 3] = [
 ];
 /// Longer than any run.
 const LEASE_SECONDS: i64 = 86_400;
+/// How often the queues are listed while the copied seat does not change. Each listing has a key for every store.
+const QUEUE_INTERVAL: Duration = Duration::from_secs(3);
 
 pub async fn imitate(cluster: Arc<Cluster>) {
     let mut imitation = Imitation::default();
@@ -61,6 +63,7 @@ struct Imitation {
     /// Holds the places in the queues.
     queue_lease: Option<i64>,
     copied_seat: Bytes,
+    queues_listed: Option<Instant>,
 }
 
 fn daemon(store: &Store) -> String {
@@ -111,7 +114,14 @@ impl Imitation {
         if seat != self.copied_seat {
             self.copy_seat(cluster, imitated, &member).await?;
             self.copied_seat = seat;
+        } else if self
+            .queues_listed
+            .is_some_and(|at| at.elapsed() < QUEUE_INTERVAL)
+        {
+            return Ok(());
         }
+
+        self.queues_listed = Some(Instant::now());
         self.stand(
             cluster,
             imitated,
