@@ -35,7 +35,18 @@ class Outcome:
 
     def value(self, server: str, unit: str) -> float:
         """A rate for a steady case, otherwise a total."""
-        return self.usage.total(unit, server) / (self.usage.seconds if self.case in STEADY_CASES else 1)
+        return self.scaled(self.usage.total(unit, server))
+
+    def scaled(self, total: float) -> float:
+        return total / (self.usage.seconds if self.case in STEADY_CASES else 1)
+
+    def comparable(self, server: str, unit: str) -> float:
+        """`value` without the bytes of audits. A case has none, one or two audits of a sidecar, and its weight multiplies that chance."""
+        return self.value(server, unit) - (self.scaled(self.usage.audit_bytes) if (server, unit) == ("pd", "bytes") else 0)
+
+    def audit_round_bytes(self) -> float:
+        """What one audit by every sidecar takes."""
+        return self.usage.audit_bytes / self.usage.audits * self.stores
 
     def describe(self) -> str:
         usage = self.usage
@@ -51,6 +62,8 @@ class Outcome:
         lines.append("  most requests: " + ", ".join(f"{method} {count:,.0f}" for method, count in frequent))
         listings, audits = usage.total("regions") / self.regions, usage.audited_regions / self.regions
         lines.append(f"  PD listed all regions {listings:.2f} times" + (f", {audits:.2f} of them for the audits of ordinary sidecars" if audits else ""))
+        if usage.audits:
+            lines.append(f"  {usage.audits / self.stores:.2f} audits for each store, of {usage.audit_bytes / usage.audits / 1e6:,.1f} MB each")
         lines.extend(f"  {name}: {seconds:.1f} s of CPU time, {usage.peak_mib[name]} MiB" for name, seconds in usage.cpu_seconds.items())
         if usage.recovery_seconds is not None:
             lines.append(f"  the checkpoint advanced after {usage.recovery_seconds:.1f} s")
@@ -139,8 +152,11 @@ def print_growth(small: dict[str, Outcome], large: dict[str, Outcome]) -> None:
         for server in SERVERS:
             for unit, significant in SIGNIFICANT.items():
                 if large[case].usage.total(unit, server) >= significant:
-                    before = small[case].value(server, unit)
-                    factors.append((large[case].value(server, unit) / before if before else float("inf"), f"{server} {unit}"))
+                    before, after = (outcomes[case].comparable(server, unit) for outcomes in (small, large))
+                    suffix = " besides audits" if after != large[case].value(server, unit) else ""
+                    factors.append((after / before if before else float("inf"), f"{server} {unit}{suffix}"))
+        if all(outcomes[case].usage.audits and outcomes[case].usage.audit_bytes for outcomes in (small, large)):
+            factors.append((large[case].audit_round_bytes() / small[case].audit_round_bytes(), "pd bytes of one audit by every sidecar"))
         for rank, (factor, name) in enumerate(sorted(factors, reverse=True)):
             if rank == 0 or factor > MAX_GROWTH:
                 print_goal(case, name, factor, MAX_GROWTH)

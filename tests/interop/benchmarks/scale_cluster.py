@@ -76,6 +76,9 @@ class Usage:
     methods: dict[str, float] = dataclasses.field(default_factory=dict)
     # The part of "pd regions" that the sidecars which represent the others have read from the lists of stores.
     audited_regions: float = 0
+    # The requests for the list of a store by all sidecars, and their part of "pd bytes".
+    audits: float = 0
+    audit_bytes: float = 0
     # By the name of the process.
     cpu_seconds: dict[str, float] = dataclasses.field(default_factory=dict)
     peak_mib: dict[str, int] = dataclasses.field(default_factory=dict)
@@ -238,7 +241,7 @@ class ScaleCluster:
     def add_counts(self, usage: Usage, before: Counts, weights: Mapping[int, float] | None) -> None:
         totals: dict[str, float] = collections.defaultdict(float)
         methods: dict[str, float] = collections.defaultdict(float)
-        usage.audited_regions = 0
+        usage.audited_regions = usage.audits = usage.audit_bytes = 0
         for key, count in self.counts().items():
             server, number, method, unit = key
             added = (count - before.get(key, 0)) * (1 if weights is None else weights.get(number, 0))
@@ -247,4 +250,8 @@ class ScaleCluster:
                 methods[f"{server} {method}"] += added
             if (method, unit) == (STORE_REGIONS, "regions") and weights and weights.get(number, 0) > 1:
                 usage.audited_regions += added
+            if (method, unit) == (STORE_REGIONS, "requests"):
+                usage.audits += added
+            if (method, unit) == (STORE_REGIONS, "bytes"):
+                usage.audit_bytes += added
         usage.totals, usage.methods = dict(totals), dict(methods)
