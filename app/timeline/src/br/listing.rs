@@ -2,18 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use bytes::{Buf, Bytes};
 use pitr_failure::{Code, Exit, Failure};
 use pitr_storage::{ObjectInfo, SharedStorage};
-use prost::encoding::{WireType, decode_key, decode_varint};
 use serde::{Deserialize, Serialize};
+
+use super::fields::{self, Value};
 
 const PAGE: usize = 1000;
 const MAX_FOLDERS: usize = 10_000;
-/// A `backupmeta` can list millions of files, so it is read in parts.
-const READ_BYTES: u64 = 4 << 20;
-/// The key and the varint that begin a field.
-const MAX_FIELD_HEADER: usize = 15;
 
 /// The numbers of fields in `backup.BackupMeta`.
 const CLUSTER_ID: usize = 1;
@@ -35,6 +31,12 @@ pub(super) struct Folder {
     /// It was taken while nothing listed the backups, as is one of a history that a rollback has discarded.
     #[serde(default)]
     pub is_unconfirmed: bool,
+    /// Its files were compared with its `backupmeta`.
+    #[serde(default)]
+    pub is_checked: bool,
+    /// A file that was missing or damaged then.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub damaged_file: Option<String>,
 }
 
 impl Folder {
@@ -45,7 +47,21 @@ impl Folder {
             kind,
             finished_by: 0,
             is_unconfirmed: false,
+            is_checked: false,
+            damaged_file: None,
         }
+    }
+
+    /// Takes over the result of the last check of its files, unless it is another backup by now.
+    fn with_check_of(mut self, cached: &[Folder]) -> Self {
+        let is_same = |known: &&Folder| {
+            known.path == self.path && known.version == self.version && known.kind == self.kind
+        };
+        if let Some(known) = cached.iter().find(is_same) {
+            self.is_checked = known.is_checked;
+            self.damaged_file.clone_from(&known.damaged_file);
+        }
+        self
     }
 
     /// Returns the time of the backup, if that is known and the backup is unconfirmed.
@@ -117,7 +133,8 @@ pub(super) async fn folders(
                 },
                 _ => continue,
             };
-            folders.insert(path.to_owned(), Folder::new(path, version, kind));
+            let folder = Folder::new(path, version, kind).with_check_of(cached);
+            folders.insert(path.to_owned(), folder);
             if folders.len() > MAX_FOLDERS {
                 let failure = Failure::new(
                     Code::BadArguments,
@@ -166,29 +183,16 @@ fn split(path: &str) -> (&str, &str) {
 }
 
 async fn read_kind(storage: &SharedStorage, meta: &ObjectInfo) -> Result<Kind, Failure> {
-    let (mut numbers, mut offset, mut buffer) = ([0; IS_TXN_KV + 1], 0, Bytes::new());
-    while offset < meta.size {
-        if buffer.len() < MAX_FIELD_HEADER && offset + (buffer.len() as u64) < meta.size {
-            buffer = storage
-                .get_range(&meta.path, offset..meta.size.min(offset + READ_BYTES))
-                .await?;
+    let mut numbers = [0; IS_TXN_KV + 1];
+    let is_readable = fields::read(storage, meta, &[], |field, value| {
+        if let (Some(slot), Value::Number(number)) = (numbers.get_mut(field as usize), value) {
+            *slot = number;
         }
-        let before = buffer.len();
-        let payload = match (decode_key(&mut buffer), decode_varint(&mut buffer)) {
-            (Ok((_, WireType::LengthDelimited)), Ok(length)) if length <= meta.size => length,
-            (Ok((field, WireType::Varint)), Ok(value)) => {
-                if let Some(number) = numbers.get_mut(field as usize) {
-                    *number = value;
-                }
-                0
-            }
-            _ => return Ok(Kind::Unreadable),
-        };
-        offset += (before - buffer.len()) as u64 + payload;
-        buffer.advance(payload.min(buffer.len() as u64) as usize);
-    }
+        true
+    })
+    .await?;
     Ok(match (numbers[CLUSTER_ID], numbers[END_VERSION]) {
-        (cluster_id, _) if cluster_id == 0 || offset > meta.size => Kind::Unreadable,
+        (cluster_id, _) if cluster_id == 0 || !is_readable => Kind::Unreadable,
         (cluster_id, at @ 1..)
             if [START_VERSION, IS_RAW_KV, IS_TXN_KV]
                 .iter()

@@ -3,6 +3,8 @@
 //! The coordinator lists them, and pins the log from the oldest one that a retained time needs. Every truncation honors that pin, also in
 //! older versions. The listing is stored in `tikv-pitr/br-backups.json`, from which [`BrWindow`] is derived.
 
+mod fields;
+mod files;
 mod listing;
 mod window;
 
@@ -60,7 +62,7 @@ impl Listing {
     }
 
     /// Returns the time and the folder of each backup of this cluster and of the time of its log, oldest first.
-    fn usable(&self, archive: &Archive) -> Vec<(Ts, &Folder)> {
+    fn of_log(&self, archive: &Archive) -> Vec<(Ts, &Folder)> {
         let own = archive
             .info
             .backup_meta
@@ -78,6 +80,49 @@ impl Listing {
         }
         usable.sort_by_key(|(at, _)| *at);
         usable
+    }
+
+    /// Those of [`Listing::of_log`] that lack no file.
+    fn usable(&self, archive: &Archive) -> Vec<(Ts, &Folder)> {
+        let mut usable = self.of_log(archive);
+        usable.retain(|(_, folder)| folder.damaged_file.is_none());
+        usable
+    }
+
+    /// Checks the files of new backups. If `is_exhaustive`, also those of damaged ones, and of the one on which the pin relies.
+    async fn check_files(
+        &mut self,
+        archive: &Archive,
+        backups: &SharedStorage,
+        is_exhaustive: bool,
+    ) -> Result<(), Failure> {
+        let mut checked = BTreeSet::new();
+        while let Some(path) = self.next_to_check(archive, is_exhaustive, &checked) {
+            let damaged_file = files::find_damaged(backups, &path).await?;
+            if let Some(folder) = self.folders.iter_mut().find(|folder| folder.path == path) {
+                (folder.is_checked, folder.damaged_file) = (true, damaged_file);
+            }
+            checked.insert(path);
+        }
+        Ok(())
+    }
+
+    fn next_to_check(
+        &self,
+        archive: &Archive,
+        is_exhaustive: bool,
+        checked: &BTreeSet<String>,
+    ) -> Option<String> {
+        let needed_from = self.needed_from(archive);
+        let is_due = |at: Ts, folder: &Folder| {
+            let is_decisive = at == needed_from || folder.damaged_file.is_some();
+            !checked.contains(&folder.path)
+                && (!folder.is_checked || (is_exhaustive && is_decisive))
+        };
+        self.of_log(archive)
+            .into_iter()
+            .find(|(at, folder)| is_due(*at, folder))
+            .map(|(_, folder)| folder.path.clone())
     }
 
     /// Records when the backups of the next listing have appeared, and which are unconfirmed. Returns the times of those.
@@ -110,13 +155,13 @@ impl Listing {
         unconfirmed
     }
 
-    /// Returns the start of the log that BR needs. A backup whose time is unknown may need all of it.
+    /// Returns the start of the log that BR needs. A backup whose time is unknown may need all of it, and missing files may still arrive.
     fn needed_from(&self, archive: &Archive) -> Ts {
         let usable = self.usable(archive);
-        let is_certain = self
-            .folders
-            .iter()
-            .all(|folder| !matches!(folder.kind, Kind::Unfinished | Kind::Unreadable));
+        let is_certain = self.folders.iter().all(|folder| {
+            !matches!(folder.kind, Kind::Unfinished | Kind::Unreadable)
+                && folder.damaged_file.is_none()
+        });
         let before_period = usable
             .iter()
             .rfind(|(at, folder)| at.get() <= self.retained_from && !folder.is_unconfirmed);
@@ -152,6 +197,14 @@ pub async fn update(archive: &Archive, update: Update) -> Result<(), Failure> {
     Ok(())
 }
 
+/// Pins the whole log if the backups cannot be read, unless there is a pin already.
+async fn pin_on_failure<T>(archive: &Archive, result: Result<T, Failure>) -> Result<T, Failure> {
+    if result.is_err() && pin(archive).is_none() {
+        holds::move_pin(archive, PIN_PREFIX, archive.info.log_min()).await?;
+    }
+    result
+}
+
 /// Returns false, and changes nothing, if the pin would advance after a listing that may have overlooked a backup.
 async fn try_update(
     archive: &Archive,
@@ -166,21 +219,14 @@ async fn try_update(
     let period = |at: Ts| at.physical_ms() / EXHAUSTIVE_PERIOD_MS;
     let is_exhaustive = must_list_all
         || cached.is_none_or(|listing| period(Ts::new(listing.listed_at)) != period(update.now));
-    let mut folders = match listing::folders(
+    let listed = listing::folders(
         &update.backups,
         own_folder.as_deref(),
         cached.map_or(&[], |listing| &listing.folders),
         is_exhaustive,
     )
-    .await
-    {
-        Err(failure) if pin(archive).is_none() => {
-            return holds::move_pin(archive, PIN_PREFIX, archive.info.log_min())
-                .await
-                .and(Err(failure));
-        }
-        folders => folders?,
-    };
+    .await;
+    let mut folders = pin_on_failure(archive, listed).await?;
     let mut unconfirmed = match cached {
         Some(cached) => cached.date(&mut folders, update.now, update.is_first),
         None => BTreeSet::new(),
@@ -197,7 +243,7 @@ async fn try_update(
         .log_max
         .unwrap_or_default()
         .min(update.checkpoint.unwrap_or(Ts::MAX));
-    let listing = Listing {
+    let mut listing = Listing {
         url: update.url.clone(),
         listed_at: update.now.get(),
         has_rewrites_since: previous
@@ -209,6 +255,10 @@ async fn try_update(
         folders,
         unconfirmed,
     };
+    let checked = listing
+        .check_files(archive, &update.backups, is_exhaustive)
+        .await;
+    pin_on_failure(archive, checked).await?;
 
     let needed_from = listing.needed_from(archive);
     let is_advance = !archive
@@ -291,7 +341,7 @@ mod tests {
     use pitr_archive::Env;
     use pitr_format::backup_meta::{self, LogBackupMeta};
     use pitr_format::object_name::checkpoint_path;
-    use pitr_proto::backup::BackupMeta;
+    use pitr_proto::backup::{BackupMeta, File};
     use prost::Message;
 
     use super::*;
@@ -332,8 +382,8 @@ mod tests {
         assert!(!is_unconfirmed_after(&[unfinished, unreadable, full]));
     }
 
-    #[tokio::test]
-    async fn the_pin_does_not_pass_a_backup_between_the_store_folders_of_another() {
+    /// A log from 1 to 90.
+    async fn log() -> SharedStorage {
         let log = pitr_storage::open_url("memory://").unwrap();
         let head = backup_meta::encode(&LogBackupMeta {
             cluster_id: 7,
@@ -346,7 +396,72 @@ mod tests {
         log.put(&checkpoint_path(1), checkpoint.into())
             .await
             .unwrap();
+        log
+    }
 
+    async fn pins_after(log: &SharedStorage, backups: &SharedStorage) -> Vec<u64> {
+        let arguments = Update {
+            backups: backups.clone(),
+            url: "s3://b/full".to_owned(),
+            retention: None,
+            now: Ts::new(100),
+            checkpoint: None,
+            has_older_sidecars: false,
+            is_first: false,
+        };
+        let before = Archive::open(log.clone(), Env::default()).await.unwrap();
+        update(&before, arguments).await.unwrap();
+
+        let after = Archive::open(log.clone(), Env::default()).await.unwrap();
+        Vec::from_iter(after.catalog().holds.iter().map(|hold| hold.at.get()))
+    }
+
+    #[tokio::test]
+    async fn the_pin_does_not_advance_to_a_backup_that_has_lost_a_file() {
+        let (log, backups) = (log().await, pitr_storage::open_url("memory://").unwrap());
+        for at in [20, 30] {
+            let file = File {
+                name: "1/a.sst".to_owned(),
+                size: 3,
+                ..File::default()
+            };
+            let meta = BackupMeta {
+                cluster_id: 7,
+                end_version: at,
+                files: vec![file],
+                ..BackupMeta::default()
+            };
+            for (name, bytes) in [
+                ("backupmeta", meta.encode_to_vec()),
+                ("1/a.sst", vec![0; 3]),
+            ] {
+                let path = format!("{at}/{name}");
+                backups.put(&path, bytes.into()).await.unwrap();
+            }
+        }
+        assert_eq!(pins_after(&log, &backups).await, [20]);
+
+        // The second backup was complete when it was first listed.
+        for path in ["20/backupmeta", "30/1/a.sst"] {
+            backups.delete(path).await.unwrap();
+        }
+        assert_eq!(pins_after(&log, &backups).await, [1]);
+
+        let archive = Archive::open(log, Env::default()).await.unwrap();
+        let mut listing = Listing::read(&archive).await.unwrap().unwrap();
+        assert_eq!(listing.folders[0].damaged_file.as_deref(), Some("1/a.sst"));
+        assert!(listing.usable(&archive).is_empty());
+        listing.retained_from = 50;
+        assert_eq!(listing.needed_from(&archive), Ts::new(1));
+
+        backups.put("30/1/a.sst", "sst".into()).await.unwrap();
+        listing.check_files(&archive, &backups, true).await.unwrap();
+        assert_eq!(listing.needed_from(&archive), Ts::new(30));
+    }
+
+    #[tokio::test]
+    async fn the_pin_does_not_pass_a_backup_between_the_store_folders_of_another() {
+        let log = log().await;
         let backups = pitr_storage::open_url("memory://").unwrap();
         let add_backup = async |path: &str, start_version: u64, end_version: u64| {
             let meta = BackupMeta {
@@ -360,22 +475,6 @@ mod tests {
                 .await
                 .unwrap();
         };
-        let pins_after_update = async || {
-            let arguments = Update {
-                backups: backups.clone(),
-                url: "s3://b/full".to_owned(),
-                retention: None,
-                now: Ts::new(100),
-                checkpoint: None,
-                has_older_sidecars: false,
-                is_first: false,
-            };
-            let before = Archive::open(log.clone(), Env::default()).await.unwrap();
-            update(&before, arguments).await.unwrap();
-
-            let after = Archive::open(log.clone(), Env::default()).await.unwrap();
-            Vec::from_iter(after.catalog().holds.iter().map(|hold| hold.at.get()))
-        };
 
         // An incremental backup, whose first store fills a page of the listing.
         add_backup("a/backupmeta", 5, 10).await;
@@ -383,11 +482,11 @@ mod tests {
             let path = format!("a/1/{number}_write.sst");
             backups.put(&path, Bytes::new().into()).await.unwrap();
         }
-        assert_eq!(pins_after_update().await, [1]);
+        assert_eq!(pins_after(&log, &backups).await, [1]);
 
         add_backup("a/2026/backupmeta", 0, 20).await;
         add_backup("b/backupmeta", 0, 30).await;
-        assert_eq!(pins_after_update().await, [20]);
+        assert_eq!(pins_after(&log, &backups).await, [20]);
     }
 
     #[test]

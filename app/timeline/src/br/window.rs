@@ -110,6 +110,16 @@ impl BrWindow {
             );
             return Ok(Some(window.with_problem(problem, NEW_BACKUP)));
         }
+        // An older one needs no action: a newer backup serves the latest state.
+        if let Some((_, folder)) = listing.of_log(archive).pop()
+            && let Some(file) = &folder.damaged_file
+        {
+            let problem = format!(
+                "the full backup in {} is not offered: its file {file} is missing or damaged",
+                url_of(&listing.url, &folder.path)
+            );
+            return Ok(Some(window.with_problem(problem, NEW_BACKUP)));
+        }
         let unreadable = listing
             .folders
             .iter()
