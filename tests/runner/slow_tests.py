@@ -39,6 +39,7 @@ SLOW = (
     "sidecar stores::",
     # A daemon runs until its real timeouts expire.
     "sidecar foreign_restores::",
+    "sidecar missed_events::",
     "sidecar phantoms::",
     "sidecar recovery::",
     "sidecar servers::",

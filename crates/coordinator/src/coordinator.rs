@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use pitr_authority::election::{BEAT, COORDINATORS, Candidate, Leader};
 use pitr_cluster::backoff::Backoff;
 use pitr_cluster::etcd::EtcdClient;
@@ -26,6 +27,7 @@ use crate::own_log::MetricsPage;
 use crate::policy::{Need, Policy, SafePoint, safe_point};
 use crate::status::CoordinatorStatus;
 use crate::task_coordinator;
+use crate::task_loads::TaskLoads;
 use crate::witness::Sealers;
 
 /// Service id of the coordinator's safepoint, that of the stock advancer.
@@ -70,6 +72,7 @@ pub struct Coordinator {
     tasks: TaskRegistry,
     options: Options,
     status: watch::Sender<CoordinatorStatus>,
+    loads: Arc<Mutex<TaskLoads>>,
 }
 
 /// A task coordinator; its task ends with the set that it was spawned in.
@@ -98,6 +101,7 @@ impl Coordinator {
             tasks,
             options,
             status: watch::Sender::new(CoordinatorStatus::default()),
+            loads: Arc::default(),
         }
     }
 
@@ -199,6 +203,7 @@ impl Coordinator {
             endpoints,
             status: self.status.clone(),
             needs: Default::default(),
+            loads: self.loads.clone(),
             doubt,
         });
         // Everything that is spawned ends with this.

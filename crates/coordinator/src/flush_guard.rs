@@ -50,6 +50,8 @@ pub(crate) enum Verdict {
     Unsealed,
     /// It is not sealed either, because it may lack keys of a [pipelined transaction](crate::pipelined).
     Pipelined,
+    /// It does not count, because this store has to [load the task again](crate::task_loads), or has just done so.
+    Reloading(u64),
 }
 
 #[derive(Debug, Default)]
@@ -181,6 +183,16 @@ impl FlushGuard {
             store.has_left_early = true;
             store.safe_at = store.last.unwrap_or_default().flushes + 2;
         }
+    }
+
+    /// The caller forgets the reports, of which the waiting candidate is made too.
+    pub fn forget_candidate(&mut self) {
+        self.waiting = None;
+    }
+
+    /// A store has discarded changes for which it reports progress.
+    pub fn add_loss(&mut self, store: u64) {
+        self.stores.entry(store).or_default().has_left_early = true;
     }
 
     /// Whether the progress of a store counts although its metrics cannot be read.

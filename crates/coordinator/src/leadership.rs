@@ -18,6 +18,7 @@ use crate::coordinator::Options;
 use crate::directory::Endpoint;
 use crate::policy::Need;
 use crate::status::CoordinatorStatus;
+use crate::task_loads::TaskLoads;
 
 /// Why a task is paused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -114,6 +115,8 @@ pub(crate) struct Leadership {
     pub status: watch::Sender<CoordinatorStatus>,
     /// What each task needs of GC.
     pub needs: Mutex<BTreeMap<String, Need>>,
+    /// What the stores that write the log themselves have loaded.
+    pub loads: Arc<Mutex<TaskLoads>>,
     /// A write was refused: do we still lead?
     pub doubt: mpsc::Sender<()>,
 }

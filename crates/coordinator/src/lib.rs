@@ -29,6 +29,7 @@ pub mod flush_guard;
 pub mod gc_driver;
 #[doc(hidden)]
 pub mod leadership;
+mod load_repair;
 #[doc(hidden)]
 pub mod own_log;
 mod pipelined;
@@ -36,6 +37,7 @@ mod pipelined;
 pub mod policy;
 #[doc(hidden)]
 pub mod poll;
+mod repair_schedule;
 #[doc(hidden)]
 pub mod resume;
 mod seal_wait;
@@ -51,6 +53,8 @@ pub mod streams;
 pub mod task_checkpoint;
 #[doc(hidden)]
 pub mod task_coordinator;
+#[doc(hidden)]
+pub mod task_loads;
 #[doc(hidden)]
 pub mod witness;
 

@@ -55,7 +55,7 @@ pub enum OwnLog {
 /// Reads what a store's metrics say of a task that begins at `start_ts`.
 pub fn read_metrics(page: &[u8], task: &str, start_ts: Ts) -> OwnLog {
     let page = String::from_utf8_lossy(page);
-    let name = task.replace('\\', "\\\\").replace('"', "\\\"");
+    let name = label_value(task);
     let value_of = |metric: &str| -> Option<f64> {
         let series = format!("{metric}{{task=\"{name}\"}} ");
         let mut values = page.lines().filter_map(|line| line.strip_prefix(&series));
@@ -139,8 +139,13 @@ pub fn sum_of(page: &str, metric: &str, label: &str) -> u64 {
     values.sum::<f64>() as u64
 }
 
+/// A text as the metrics show it in a label.
+pub(crate) fn label_value(text: &str) -> String {
+    text.replace('\\', "\\\\").replace('"', "\\\"")
+}
+
 /// The label and the value of a series with one label.
-fn labeled_count<'a>(line: &'a str, series: &str) -> Option<(&'a str, u64)> {
+pub(crate) fn labeled_count<'a>(line: &'a str, series: &str) -> Option<(&'a str, u64)> {
     let (label, value) = line.strip_prefix(series)?.split_once("\"} ")?;
     // Counters are floating-point numbers.
     let value: f64 = value.trim().parse().ok()?;

@@ -7,6 +7,7 @@
 //! - above PD's clock, which nothing durable can have passed;
 //! - by what a stock TiKV reports of an earlier task ([`crate::own_log`]);
 //! - by what a stock TiKV may not have flushed ([`crate::flush_guard`]);
+//! - by what a stock TiKV reports after it has missed a pause or a stop ([`crate::task_loads`]);
 //! - beyond a pipelined transaction that a stock TiKV has logged only in part;
 //! - after GC has passed it, where only the coordinator would notice, until the archive has recorded the gap;
 //! - while whoever runs beside it holds it ([`Coordinated::hold`]).
@@ -34,9 +35,11 @@ use crate::CoordinatorError;
 use crate::directory::Endpoint;
 use crate::flush_guard::Verdict;
 use crate::leadership::{Coordinated, Leadership, LostHistory, PauseCause, is_safe_to_resume};
+use crate::load_repair;
 use crate::own_log::{NO_LOG, NOT_KNOWN_YET, Registration, SpeaksSince};
 use crate::policy::{LAG_MESSAGE, LagStage};
 use crate::poll::{Polled, needs_early_polls, poll};
+use crate::repair_schedule::RepairSchedule;
 use crate::status::{StoreHealth, StoreProgress, TaskProgress};
 use crate::streams::{Heard, client, follow};
 use crate::task_checkpoint::{Action, NextCheckpoint, TaskCheckpoint};
@@ -62,6 +65,8 @@ enum Done {
     Polled(Result<Polled, CoordinatorError>),
     FlushesRequested,
     LocksResolved(Result<(), String>),
+    /// The stores whose metrics show whether they have loaded the task.
+    LoadsRead(Vec<u64>),
 }
 
 /// Why the checkpoint in PD was not raised.
@@ -102,6 +107,7 @@ pub(crate) struct TaskCoordinator {
     is_reading_clock: bool,
     is_polling: bool,
     is_resolving_locks: bool,
+    is_reading_loads: bool,
     has_risen_since_tick: bool,
     /// No poll starts before this time.
     next_poll: Instant,
@@ -119,6 +125,7 @@ pub(crate) struct TaskCoordinator {
     hold: watch::Receiver<String>,
     /// Where the stores write the log themselves.
     witness: Option<Witness>,
+    repairs: RepairSchedule,
     /// The poll that is running began before the reports were forgotten.
     is_poll_outdated: bool,
     page: TaskProgress,
@@ -192,6 +199,7 @@ impl TaskCoordinator {
             is_reading_clock: false,
             is_polling: false,
             is_resolving_locks: false,
+            is_reading_loads: false,
             has_risen_since_tick: false,
             next_poll: Instant::now(),
             futile_polls: 0,
@@ -202,6 +210,7 @@ impl TaskCoordinator {
             pause_refused_at: None,
             hold: held,
             witness,
+            repairs: RepairSchedule::default(),
             is_poll_outdated: false,
             page: TaskProgress::default(),
         };
@@ -222,14 +231,14 @@ impl TaskCoordinator {
                 changed = endpoints.changed() => match changed {
                     Ok(()) => {
                         self.follow_stores();
+                        self.repairs.check_soon();
                         self.show();
                         continue;
                     }
                     Err(_) => return,
                 },
                 Ok(()) = pauses.changed(), if self.witness.is_some() => {
-                    self.witness.iter_mut().for_each(Witness::restart_task);
-                    self.forget_reports();
+                    self.restart_task();
                     continue;
                 }
                 _ = tick.tick() => {
@@ -245,6 +254,7 @@ impl TaskCoordinator {
                         self.is_reading_clock = false;
                         self.is_polling = false;
                         self.is_resolving_locks = false;
+                        self.is_reading_loads = false;
                     }
                 },
             }
@@ -459,9 +469,25 @@ impl TaskCoordinator {
                 self.forget_reports();
                 "a pipelined transaction may be incomplete in the log, so progress counts only after the next flush".to_owned()
             }
+            Some(Verdict::Reloading(store)) => {
+                self.forget_reports();
+                if self.shared.loads.lock().is_incomplete(store) {
+                    self.repairs.check_soon();
+                }
+                format!(
+                    "the progress of store {store} counts only after it has reloaded the task and flushed twice"
+                )
+            }
             None => self.page.trouble.clone(),
         };
         Err(RaiseError::Held(reason))
+    }
+
+    /// The stock stores have unloaded or loaded the task.
+    fn restart_task(&mut self) {
+        self.witness.iter_mut().for_each(Witness::restart_task);
+        self.forget_reports();
+        self.repairs.restart();
     }
 
     fn forget_reports(&mut self) {
@@ -523,6 +549,7 @@ impl TaskCoordinator {
         match &done {
             Done::Clock(_) => self.is_reading_clock = false,
             Done::LocksResolved(_) => self.is_resolving_locks = false,
+            Done::LoadsRead(_) => self.is_reading_loads = false,
             Done::FlushesRequested => {}
             Done::Polled(polled) => {
                 let regions = polled.as_ref().map_or(0, |it| it.told.len() + it.failures);
@@ -540,6 +567,7 @@ impl TaskCoordinator {
                 self.tick().await;
             }
             Done::Polled(Ok(polled)) => self.polled(polled).await,
+            Done::LoadsRead(stores) => self.repair_loads(&stores).await,
             Done::Clock(Err(error)) | Done::Polled(Err(error)) => {
                 tracing::debug!(task = self.task.name, %error, "the cluster does not answer");
             }
@@ -550,8 +578,40 @@ impl TaskCoordinator {
         }
     }
 
+    /// Asks the stock stores whether they have loaded the task, if that is due.
+    fn read_loads(&mut self) {
+        if self.witness.is_none() || self.is_reading_loads || self.checkpoint.is_finished() {
+            return;
+        }
+        if self.repairs.start_check(self.began.elapsed()) {
+            self.is_reading_loads = true;
+            let (shared, task) = (self.shared.clone(), self.task.name.clone());
+            let reading = load_repair::read_stores(shared, task, self.registered);
+            self.jobs
+                .spawn(async move { Done::LoadsRead(reading.await) });
+        }
+    }
+
+    async fn repair_loads(&mut self, stores: &[u64]) {
+        let is_paused = *self.paused.borrow();
+        let faults = self.shared.loads.lock().faults(stores, is_paused);
+        let (checkpoint, now) = (self.checkpoint.current(), self.began.elapsed());
+        let Some((store, fault)) = self.repairs.choose(&faults, checkpoint, now) else {
+            return;
+        };
+        // The stores scan from the checkpoint, so that must first be moved past a gap.
+        if !is_paused && !self.is_history_there(false).await {
+            return;
+        }
+        // The watch of the registry may not see so short a pause.
+        if load_repair::repair(&self.shared, &self.task, store, fault).await {
+            self.restart_task();
+        }
+    }
+
     async fn tick(&mut self) {
         self.publish_gc_need();
+        self.read_loads();
         let is_paused = *self.paused.borrow();
         // TiKV reports progress even after GC has passed the checkpoint, so no lagging region would prompt this check.
         if self.shared.options.history_unwatched && !is_paused && !self.checkpoint.is_finished() {

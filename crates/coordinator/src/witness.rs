@@ -19,12 +19,13 @@ use crate::CoordinatorError;
 use crate::directory::Endpoint;
 use crate::flush_guard::{FlushGuard, Reading, Verdict};
 use crate::leadership::Leadership;
+use crate::load_repair;
 use crate::own_log::{OwnLog, read_counters, read_metrics};
 use crate::pipelined::{LockScan, PipelineGuard, Writes, scan_locks};
 use crate::seal_wait::SealWait;
 
 /// Pages of metrics that are read at a time. Each has megabytes.
-const PAGES_AT_ONCE: usize = 16;
+pub(crate) const PAGES_AT_ONCE: usize = 16;
 /// Rounds are a second apart for each store, up to this. It is also how often a round is repeated without a new report.
 const MAX_ROUND_INTERVAL: Duration = Duration::from_secs(10);
 /// How long a round waits for its seal, which then continues in the background.
@@ -231,8 +232,9 @@ impl Witness {
 
         let stored = self.shared.tasks.global_checkpoint(&self.task.name).await?;
         let now = self.shared.pd.tso().await?;
-        let verdict = self.guard.judge(candidate, &readings, self.began.elapsed());
-        if matches!(verdict, Verdict::Forget(_)) && !self.is_scan_refused {
+        let by_flushes = self.guard.judge(candidate, &readings, self.began.elapsed());
+        let verdict = self.judge_loads(&readings).unwrap_or(by_flushes);
+        if matches!(verdict, Verdict::Forget(_) | Verdict::Reloading(_)) && !self.is_scan_refused {
             // The next round may be a flush interval away, and a scan that started only then would need yet another flush.
             self.pipelined.set_time(now);
             self.start_scan_if_needed(now);
@@ -278,6 +280,21 @@ impl Witness {
             };
             (round.stored, round.now) = (stored.unwrap_or(self.begin), now);
         }
+    }
+
+    /// Rejects the reports if a store has missed an event. The flush guard handles one whose metrics cannot be read.
+    fn judge_loads(&mut self, readings: &Readings) -> Option<Verdict> {
+        let (mut loads, mut verdict) = (self.shared.loads.lock(), None);
+        for (&store, reading) in readings {
+            if loads.take_loss(store) {
+                self.guard.add_loss(store);
+            }
+            if reading.is_some() && loads.take_void_reports(store) {
+                self.guard.forget_candidate();
+                verdict = Some(Verdict::Reloading(store));
+            }
+        }
+        verdict
     }
 
     fn conclude(&mut self, candidate: Ts, is_sealed: bool) -> Verdict {
@@ -363,8 +380,10 @@ impl Witness {
             let (store, address) = (endpoint.store_id, endpoint.own_status_address.clone());
             let page = (self.shared.options.metrics)(address.unwrap_or_default());
             let (task, start_ts) = (self.task.name.clone(), Ts::new(self.task.info.start_ts));
+            let (shared, registered) = (self.shared.clone(), self.registered);
             reads.push(async move {
                 let read = |page: bytes::Bytes| {
+                    load_repair::record(&shared, store, &task, registered, &page);
                     (
                         (read_counters(&page), read_metrics(&page, &task, start_ts)),
                         Writes::read(&page),

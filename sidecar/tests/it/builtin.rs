@@ -96,7 +96,7 @@ impl StockTikv {
     }
 
     /// Sends the progress of the last flush.
-    fn report(&self) {
+    pub fn report(&self) {
         let mut state = self.0.lock();
         let events = state.table.clone();
         state.subscribers.retain(|subscriber| {
@@ -133,6 +133,11 @@ impl StockTikv {
              tikv_log_backup_task_status{{task=\"t\"}} 0\n",
             start_ts as f64
         );
+    }
+
+    /// Replaces the metrics, except those of flushes.
+    pub fn set_metrics(&self, metrics: String) {
+        self.0.lock().metrics = metrics;
     }
 
     /// Serves its status address.
@@ -320,7 +325,7 @@ impl World {
         store["flush_events"] == "subscribed" && store["not_counted"].is_null()
     }
 
-    fn global(&self) -> Option<u64> {
+    pub fn global(&self) -> Option<u64> {
         let value = self.keys.get(GLOBAL)?;
         Some(u64::from_be_bytes(value.try_into().unwrap()))
     }
@@ -723,7 +728,7 @@ fn locked(world: &World) -> Vec<Bytes> {
 }
 
 /// Flushes, and returns the new checkpoint.
-fn raise_checkpoint(world: &World) -> Ts {
+pub fn raise_checkpoint(world: &World) -> Ts {
     let flushed = world.client.now();
     wait_until("the checkpoint is raised", || {
         world.tikv.flush(flushed, flushed);

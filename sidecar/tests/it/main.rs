@@ -40,6 +40,7 @@ mod kms;
 mod lineage;
 mod locks;
 mod memory;
+mod missed_events;
 mod misuse;
 mod modelled;
 mod moving_regions;

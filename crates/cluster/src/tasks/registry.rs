@@ -222,6 +222,39 @@ impl TaskRegistry {
             .await
     }
 
+    /// [`TaskRegistry::pause`] until `lease` ends, unless somebody writes the key again. The tasks in `stopped` get such a key too,
+    /// which makes a TiKV unload them; false also if one of them is registered.
+    pub async fn pause_leased(
+        &self,
+        name: &str,
+        stopped: &[String],
+        value: Vec<u8>,
+        lease: i64,
+    ) -> Result<bool, TaskError> {
+        let put = |task: &str| op::put_leased(keys::pause(task), value.clone(), lease);
+        let (mut registry, mut puts) = (self.clone(), vec![put(name)]);
+        for task in stopped {
+            keys::check_name(task)?;
+            registry.fences.push(compare::absent(keys::info(task)));
+            puts.push(put(task));
+        }
+        let absent = compare::absent(keys::pause(name));
+        registry.change_pause(name, absent, puts).await
+    }
+
+    /// Writes the pause key again with the same value, for a watcher that has missed it. False if the task is not paused, if the
+    /// key has changed meanwhile, or if it has a lease, which it would lose.
+    pub async fn repeat_pause(&self, name: &str) -> Result<bool, TaskError> {
+        let key = keys::pause(name);
+        let found = self.etcd.get(key.as_bytes()).await?;
+        let Some(pause) = found.filter(|pause| pause.lease == 0) else {
+            return Ok(false);
+        };
+        let unchanged = compare::unchanged(key.clone(), pause.mod_revision);
+        self.change_pause(name, unchanged, vec![op::put(key, pause.value)])
+            .await
+    }
+
     /// Ends a pause and forgets the errors that may have led to it; false if the task is gone or
     /// not paused, and then nothing was changed.
     pub async fn resume(&self, name: &str) -> Result<bool, TaskError> {

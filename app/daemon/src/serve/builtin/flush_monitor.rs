@@ -10,6 +10,7 @@ use futures::stream::{self, StreamExt};
 use pitr_cluster::net::status_address;
 use pitr_cluster::tasks::Task;
 use pitr_coordinator::own_log::{FlushCounts, OwnLog, read_metrics};
+use pitr_coordinator::task_loads::TaskLoad;
 use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
 use pitr_foundation::cluster::{Cluster, store_metrics};
@@ -68,8 +69,10 @@ struct WatchedStore {
     /// As its configuration says.
     interval: Duration,
     interval_read_at: Instant,
-    /// Since when its metrics have not named the task.
+    /// Since when its metrics have not shown the task as loaded.
     absent_since: Option<Instant>,
+    /// How often it has loaded a task.
+    loads: u64,
 }
 
 impl FlushMonitor {
@@ -152,17 +155,24 @@ impl FlushMonitor {
         let counts = FlushCounts::read(metrics);
         let start_ts = Ts::new(self.task.info.start_ts);
         let is_absent = read_metrics(metrics, &self.task.name, start_ts) == OwnLog::Absent;
+        let load = TaskLoad::read(metrics, &self.task.name);
+        let is_unloaded = load.as_ref().is_some_and(|load| !load.is_loaded);
+        let loads = load.map_or(0, |load| load.loads);
         if !self.stores.contains_key(&store.id) {
             let watched = WatchedStore {
                 flushes: StoreFlushes::new(counts.clone()),
                 interval: self.flush_interval(address).await,
                 interval_read_at: Instant::now(),
                 absent_since: None,
+                loads,
             };
             self.stores.insert(store.id, watched);
         }
         let watched = self.stores.get_mut(&store.id)?;
         let succeeded = watched.flushes.observe(counts);
+        if std::mem::replace(&mut watched.loads, loads) != loads {
+            watched.flushes.restart();
+        }
         report.succeeded += succeeded;
         // Only just after a flush: at any other time, an interval that was shortened would make the next one look late.
         if succeeded > 0 && watched.interval_read_at.elapsed() >= CONFIG_INTERVAL {
@@ -175,12 +185,10 @@ impl FlushMonitor {
         let watched = self.stores.get_mut(&store.id)?;
         let last = watched.flushes.last_flush().map(str::to_owned);
         report.last_flush = report.last_flush.take().max(last);
-        if is_absent {
+        if is_absent || is_unloaded {
             let since = *watched.absent_since.get_or_insert_with(Instant::now);
-            return (since.elapsed() > LOAD_TIMEOUT).then(|| {
-                let what = "TiKV does not log this task: its own log backup is off, or it could not load the task";
-                Failure::new(Code::NoOwnLogBackup, what).at(&store.address)
-            });
+            return (since.elapsed() > LOAD_TIMEOUT)
+                .then(|| not_logged(is_unloaded).at(&store.address));
         }
         watched.absent_since = None;
         let mut interval = watched.interval;
@@ -234,6 +242,17 @@ impl FlushMonitor {
         self.probe = Some((Instant::now(), answer.clone()));
         answer
     }
+}
+
+/// Why a store does not log a task that is running.
+fn not_logged(has_own_log: bool) -> Failure {
+    if has_own_log {
+        let what = "TiKV has not loaded this task: it has missed its start or the end of a pause";
+        return Failure::new(Code::TikvDoesNotFlush, what);
+    }
+    let what =
+        "TiKV does not log this task: its own log backup is off, or it could not load the task";
+    Failure::new(Code::NoOwnLogBackup, what)
 }
 
 /// What is known if this process itself can write to the storage.

@@ -2,16 +2,18 @@
 //!
 //! ```text
 //! serve
-//! ├─ coordination     asks TiKV's log backup service, resolves locks, raises the checkpoint, holds GC
+//! ├─ coordination     asks TiKV's log backup service, resolves locks, raises the checkpoint, holds GC, repeats missed events
 //! ├─ task_watcher     reports how each task advances
 //! │  ├─ flush_monitor   whether every TiKV flushes its log, and why not
-//! │  └─ gap_report      whether GC has passed the checkpoint
+//! │  ├─ gap_report      whether GC has passed the checkpoint
+//! │  └─ stopped_task    whether every TiKV has unloaded a task that was stopped
 //! └─ announcement     publishes that in PD's etcd, for `status` and `check`
 //! ```
 
 mod announcement;
 mod flush_monitor;
 mod gap_report;
+mod stopped_task;
 mod store_flushes;
 mod task_watcher;
 

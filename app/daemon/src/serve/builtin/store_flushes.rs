@@ -60,15 +60,20 @@ impl StoreFlushes {
         let has_restarted =
             counts.begun < self.counts.begun || counts.completed < self.counts.completed;
         let succeeded = counts.completed.saturating_sub(self.counts.completed);
+        self.counts = counts;
         if has_restarted || succeeded > 0 {
-            self.at_success = counts.clone();
-            self.succeeded = Instant::now();
+            self.restart();
         }
         if succeeded > 0 {
             self.last_flush = Some(time::show(time::local_now()).utc);
         }
-        self.counts = counts;
         succeeded
+    }
+
+    /// The store begins a new interval, as it also does when it loads the task.
+    pub fn restart(&mut self) {
+        self.at_success = self.counts.clone();
+        self.succeeded = Instant::now();
     }
 
     /// When a flush was seen to succeed last (RFC 3339, UTC).

@@ -16,6 +16,7 @@ use tokio::time::sleep;
 
 use super::flush_monitor::{FlushMonitor, FlushReport};
 use super::gap_report::GapReport;
+use super::stopped_task;
 use crate::serve::reporting::task_reporter::TaskReporter;
 use crate::serve::reporting::{BackgroundTask, Reports};
 use crate::serve::{OpenStorage, stopped};
@@ -37,6 +38,7 @@ impl TaskWatcher {
     pub async fn follow(self, stop: &mut watch::Receiver<bool>) -> Result<(), Failure> {
         let mut events = self.cluster.tasks.events();
         let mut watched = BTreeMap::new();
+        let mut stop_check = None;
         loop {
             let event = tokio::select! {
                 () = stopped(stop) => return Ok(()),
@@ -58,6 +60,10 @@ impl TaskWatcher {
                     self.reports.board.remove(&name);
                     self.reports.metrics.forget_task(&name);
                     tracing::info!(task = name, "the task is gone");
+                    if self.source == Source::Builtin {
+                        let check = stopped_task::check(self.cluster.clone(), name);
+                        stop_check.replace(BackgroundTask::spawn(check));
+                    }
                 }
                 TaskEvent::Paused(name) => self.show_paused(&name, 0).await,
                 TaskEvent::Resumed(task) => self.show(&task).await,

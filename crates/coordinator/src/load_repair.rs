@@ -1,0 +1,141 @@
+//! Sends the stock TiKV stores the events that one of them [has missed](crate::task_loads).
+//!
+//! A reload is a pause whose key has a lease, which is revoked at once. So the pause also ends if this process or PD fails, and whoever
+//! writes the key meanwhile detaches it from the lease, and keeps the task paused.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::stream::{StreamExt, iter};
+use pitr_cluster::etcd::Lease;
+use pitr_cluster::tasks::{Task, TaskError};
+use tokio::time::Instant;
+
+use crate::leadership::Leadership;
+use crate::task_loads::{Fault, TaskLoad};
+use crate::witness::PAGES_AT_ONCE;
+
+/// How long the pause of a reload lasts if its lease is not revoked.
+const PAUSE_TTL: Duration = Duration::from_secs(10);
+const REVOKE_TIMEOUT: Duration = Duration::from_secs(3);
+/// Stopped tasks that one reload unloads, which limits its transaction.
+const MAX_STOPPED_TASKS: usize = 16;
+
+/// Records the metrics of a store. Returns whether they show its own log backup.
+pub(crate) fn record(
+    shared: &Leadership,
+    store: u64,
+    task: &str,
+    registered: i64,
+    page: &[u8],
+) -> bool {
+    // TiKV supports one task. With several, its counts cannot be attributed.
+    let is_only_task = shared.needs.lock().len() == 1;
+    let Some(load) = TaskLoad::read(page, task).filter(|_| is_only_task) else {
+        return false;
+    };
+    let now = Instant::now();
+    shared.loads.lock().add(store, load, registered, now);
+    true
+}
+
+/// Reads and records the metrics of all stores. Returns those that have a new reading.
+pub(crate) async fn read_stores(
+    shared: Arc<Leadership>,
+    task: String,
+    registered: i64,
+) -> Vec<u64> {
+    let endpoints = shared.endpoints.borrow().clone();
+    // A new leader does not know the stores yet.
+    if !endpoints.is_empty() {
+        let exists = |store: u64| endpoints.iter().any(|endpoint| endpoint.store_id == store);
+        shared.loads.lock().retain(exists);
+    }
+
+    let mut requests = Vec::new();
+    for endpoint in endpoints.iter() {
+        if let Some(address) = &endpoint.own_status_address {
+            let (store, page) = (endpoint.store_id, (shared.options.metrics)(address.clone()));
+            requests.push(async move { (store, page.await) });
+        }
+    }
+    let (mut pages, mut stores) = (iter(requests).buffer_unordered(PAGES_AT_ONCE), Vec::new());
+    while let Some((store, page)) = pages.next().await {
+        if page.is_ok_and(|page| record(&shared, store, &task, registered, &page)) {
+            stores.push(store);
+        }
+    }
+    stores
+}
+
+/// Repairs the fault of a store, and logs the result. Returns whether the stores may have unloaded the task.
+pub(crate) async fn repair(shared: &Leadership, task: &Task, store: u64, fault: Fault) -> bool {
+    let name = task.name.as_str();
+    let cause = match fault {
+        Fault::MissedPause => "it still logs the paused task",
+        Fault::NotLoaded => "it has not loaded the running task",
+        Fault::Incomplete => "it has missed a pause or a stop, so its log lacks changes",
+    };
+    if let Err(reason) = shared.options.recovery.check_safe_change(task).await {
+        tracing::error!(
+            task = name,
+            store,
+            cause,
+            reason,
+            "a TiKV has missed a change of the task, and a pause is not known to be safe: restart that TiKV"
+        );
+        return false;
+    }
+
+    let (result, remedy) = if fault == Fault::MissedPause {
+        let repeated = shared.tasks.repeat_pause(name).await;
+        (repeated, "the pause was repeated")
+    } else {
+        let reloaded = reload(shared, name, store).await;
+        (reloaded, "the task was paused and resumed")
+    };
+    match result {
+        Ok(true) => tracing::warn!(
+            task = name,
+            store,
+            cause,
+            "a TiKV has missed a change of the task, so {remedy}"
+        ),
+        // The transaction may have succeeded at an attempt whose response was lost.
+        Ok(false) => tracing::info!(
+            task = name,
+            store,
+            cause,
+            "the pause key or the coordinator has changed, so the store is checked again"
+        ),
+        Err(error) => tracing::warn!(
+            task = name,
+            store,
+            cause,
+            %error,
+            "a TiKV has missed a change of the task, and the repair is retried"
+        ),
+    }
+    true
+}
+
+async fn reload(shared: &Leadership, task: &str, store: u64) -> Result<bool, TaskError> {
+    let reason = format!("store {store} has to reload the task; this pause ends by itself");
+    let value = shared.options.recovery.pause_value(&reason);
+    let others = shared.loads.lock().other_tasks();
+    let stopped: Vec<String> = others
+        .into_iter()
+        .filter(|other| other != task)
+        .take(MAX_STOPPED_TASKS)
+        .collect();
+
+    let lease = Lease::grant(shared.etcd.clone(), PAUSE_TTL).await?;
+    shared.loads.lock().expect_reload();
+    let paused = shared
+        .tasks
+        .pause_leased(task, &stopped, value, lease.id())
+        .await;
+    // At once: a watch that reconnected in between would get the resume without the pause.
+    lease.end(REVOKE_TIMEOUT).await;
+    paused
+}

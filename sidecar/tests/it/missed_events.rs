@@ -1,0 +1,188 @@
+//! A TiKV that writes the log misses a change of the pause key, as it does when its watch breaks.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use pitr_cluster::etcd::{EtcdClient, Lease};
+use pitr_cluster::tasks::{TaskRegistry, keys};
+use pitr_foundation::cluster::pause_key::Pause;
+use pitr_proto::mvccpb::Event;
+use pitr_proto::mvccpb::event::EventType;
+use tokio::runtime::Runtime;
+
+use crate::builtin::{World, raise_checkpoint, start_into};
+use crate::system::{Cluster, Storage, wait_until};
+
+const PAUSE: &str = "/tidb/br-stream/pause/t";
+
+/// How TiKV handles the events of its pause watch. `tests/interop/tikv/against_missed_events.py` checks that with a real one.
+#[derive(Default)]
+struct PauseWatch {
+    is_paused: bool,
+    pauses: u64,
+    resumes: u64,
+    skipped_scans: u64,
+    misses_next_event: bool,
+    misses_manual_pauses: bool,
+}
+
+impl PauseWatch {
+    fn handle(&mut self, event: &Event) {
+        let is_pause = event.r#type == i32::from(EventType::Put);
+        let is_manual = is_pause && !Pause::decode(&event.kv.as_ref().unwrap().value).is_error();
+        if std::mem::take(&mut self.misses_next_event) || (is_manual && self.misses_manual_pauses) {
+            return;
+        }
+        if is_pause {
+            self.pauses += 1;
+        } else {
+            self.resumes += 1;
+            self.skipped_scans += u64::from(!self.is_paused);
+        }
+        self.is_paused = is_pause;
+    }
+
+    fn metrics(&self) -> String {
+        let handled = "tikv_log_backup_interal_actor_acting_duration_sec_count";
+        format!(
+            "tikv_log_backup_enabled 1\n\
+             tikv_log_backup_task_status{{task=\"t\"}} {}\n\
+             {handled}{{message=\"watch_task.pause\"}} {}\n\
+             {handled}{{message=\"watch_task.resume\"}} {}\n\
+             tikv_log_backup_skip_retry_observe{{reason=\"stale-command\"}} {}\n",
+            u8::from(self.is_paused),
+            self.pauses,
+            self.resumes,
+            self.skipped_scans
+        )
+    }
+}
+
+/// A running log whose store follows the pause key for as long as the runtime exists.
+fn start() -> (World, Arc<Mutex<PauseWatch>>, Runtime) {
+    let world = World::start_by("", |cluster, archive| {
+        start_into(cluster, &archive.url(), &[]).json();
+    });
+    let (state, runtime) = (Arc::<Mutex<PauseWatch>>::default(), Runtime::new().unwrap());
+    let (etcd, mut watcher) = runtime.block_on(async {
+        let etcd = EtcdClient::new(&world.cluster.pds()).unwrap();
+        let (_, revision) = etcd.get_prefix(PAUSE.as_bytes()).await.unwrap();
+        let watcher = etcd.watch_prefix(PAUSE.as_bytes(), revision + 1).await;
+        (etcd, watcher.unwrap())
+    });
+
+    let (tikv, shared) = (world.tikv.clone(), state.clone());
+    tikv.set_metrics(state.lock().metrics());
+    runtime.spawn(async move {
+        let _client = etcd;
+        while let Ok(batch) = watcher.next().await {
+            let mut watch = shared.lock();
+            batch.events.iter().for_each(|event| watch.handle(event));
+            tikv.set_metrics(watch.metrics());
+        }
+    });
+    raise_checkpoint(&world);
+    (world, state, runtime)
+}
+
+fn change_log(world: &World, verb: &str) {
+    let command = ["log", verb, "--task-name", "t", "--json"];
+    world.cluster.run(&command).json();
+}
+
+fn wait_for_log(world: &World, text: &str) {
+    wait_until(text, || world.daemon.said().contains(text));
+}
+
+#[test]
+fn a_store_that_missed_a_resume_is_made_to_load_the_task() {
+    let (world, watch, _runtime) = start();
+    change_log(&world, "pause");
+    wait_until("the store pauses", || watch.lock().is_paused);
+    watch.lock().misses_next_event = true;
+    change_log(&world, "resume");
+
+    wait_until("the store resumes", || !watch.lock().is_paused);
+    wait_for_log(&world, "the task was paused and resumed");
+    assert_eq!(world.keys.get(PAUSE), None);
+    assert_eq!(watch.lock().skipped_scans, 0);
+    raise_checkpoint(&world);
+    world.daemon.wait_status("\"state\":\"running\"");
+    world.daemon.stop();
+}
+
+#[test]
+fn a_missed_pause_is_repeated_and_remains_that_of_the_operator() {
+    let (world, watch, _runtime) = start();
+    watch.lock().misses_next_event = true;
+    change_log(&world, "pause");
+    let pause = world.keys.get(PAUSE).unwrap();
+
+    wait_until("the store pauses", || watch.lock().is_paused);
+    wait_for_log(&world, "the pause was repeated");
+    assert_eq!(world.keys.get(PAUSE), Some(pause));
+    assert_eq!(watch.lock().resumes, 0);
+    world.daemon.stop();
+}
+
+#[test]
+fn the_checkpoint_does_not_pass_changes_that_a_resume_without_a_pause_has_discarded() {
+    let (world, watch, _runtime) = start();
+    let reached = world.global();
+    watch.lock().misses_manual_pauses = true;
+    change_log(&world, "pause");
+    change_log(&world, "resume");
+    wait_until("the store resumes", || watch.lock().skipped_scans == 1);
+
+    let incomplete = world.client.now();
+    world.tikv.flush(incomplete, incomplete);
+    wait_until("the progress is rejected", || {
+        world.tikv.report();
+        assert_eq!(world.global(), reached);
+        let status = world.daemon.page("/status.json");
+        status.contains("only after it has reloaded the task")
+    });
+    wait_until("the store reloads the task", || watch.lock().resumes == 2);
+    assert_eq!(world.global(), reached);
+
+    raise_checkpoint(&world);
+    world.daemon.stop();
+}
+
+#[test]
+fn a_leased_pause_ends_by_itself_and_never_ends_another_one() {
+    let (cluster, archive) = (Cluster::start(), Storage::new());
+    cluster.log_start(&archive.url()).json();
+    Runtime::new().unwrap().block_on(async {
+        let etcd = EtcdClient::new(&cluster.pds()).unwrap();
+        let tasks = TaskRegistry::new(etcd.clone());
+        let pause_leased = async |seconds: u64| {
+            let ttl = Duration::from_secs(seconds);
+            let lease = Lease::grant(etcd.clone(), ttl).await.unwrap();
+            let stopped = ["old".to_owned()];
+            let paused = tasks.pause_leased("t", &stopped, b"ours".to_vec(), lease.id());
+            (paused.await.unwrap(), lease.id())
+        };
+        let pauses = async || etcd.keys(keys::PAUSE.as_bytes()).await.unwrap();
+
+        // Nobody revokes the lease.
+        assert!(pause_leased(5).await.0);
+        assert!(!tasks.repeat_pause("t").await.unwrap());
+        while !pauses().await.is_empty() {
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+
+        // A store or an operator pauses the task meanwhile, or has done so before.
+        let (is_paused, lease) = pause_leased(3600).await;
+        assert!(is_paused);
+        assert_eq!(pauses().await.len(), 2);
+        etcd.put(PAUSE, "theirs").await.unwrap();
+        etcd.end_lease(lease).await.unwrap();
+        let (is_paused, lease) = pause_leased(3600).await;
+        assert!(!is_paused);
+        etcd.end_lease(lease).await.unwrap();
+        assert_eq!(pauses().await.len(), 1);
+        assert_eq!(tasks.pause_value("t").await.unwrap().unwrap(), "theirs");
+    });
+}
