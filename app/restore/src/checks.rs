@@ -4,10 +4,9 @@
 //! delete that is newer than the restored ts would hide what is put under it.
 
 use std::collections::BTreeMap;
-use std::ops::ControlFlow;
 
-use pitr_cluster::kv::{KvError, Leftover, LeftoverKind, RegionVisit, Visited};
-use pitr_cluster::pd::{Region, RegionListing};
+use pitr_cluster::kv::{Leftover, LeftoverKind};
+use pitr_cluster::pd::RegionListing;
 use pitr_cluster::tasks::imports;
 use pitr_failure::{Code, Failure};
 use pitr_format::write_cf::WriteType;
@@ -70,19 +69,19 @@ pub(super) async fn region_of_each_store(
     Ok(found)
 }
 
-/// Refuses a target that must not be written to. Others may work on the restore of `subject`, which has begun if `is_resumed`.
+/// Refuses a target that must not be written to. Others may work on the restore of `subject`. With `skips_search`, it need not be empty.
 pub async fn target(
     cluster: &Cluster,
     subject: &Subject,
     ranges: &[EncodedRange],
-    is_resumed: bool,
+    skips_search: bool,
 ) -> Result<(), Failure> {
     not_source(cluster, Some(subject.source_cluster))?;
     ahead_of(cluster, Ts::new(subject.restored_ts)).await?;
     let name = subject.registered_name();
     registration::refuse_imports_but(cluster, |key| imports::is_helper(key, &name)).await?;
     registration::refuse_logs(cluster, ranges).await?;
-    if is_resumed {
+    if skips_search {
         return Ok(());
     }
     empty(cluster, ranges).await
@@ -123,52 +122,14 @@ pub(crate) async fn ahead_of(cluster: &Cluster, restored: Ts) -> Result<(), Fail
 
 /// Refuses a target in which transactions left anything, whether a read shows it or not.
 pub async fn empty(cluster: &Cluster, ranges: &[EncodedRange]) -> Result<(), Failure> {
-    let (mut unsearched, mut first) = (ranges.to_vec(), None);
-    // Regions respond in any order. The keys before a result are searched too, so that the error always names the same one.
-    while !unsearched.is_empty() {
-        let mut visit = RegionVisit::new(unsearched);
-        let Some((part, leftover)) = any_leftover(cluster, &mut visit).await? else {
-            break;
-        };
-        first = Some(leftover);
-        unsearched = visit.remaining();
-        unsearched.retain(|range| range.start < part.start);
-    }
-
-    match first {
+    let client = cluster.kv();
+    match client.first_leftover(ranges.to_vec()).await? {
         None => Ok(()),
         Some(leftover) => {
             let what = "the target is not empty";
             Err(refused(Code::TargetNotEmpty, what).at(describe(&leftover)))
         }
     }
-}
-
-/// Continues a visit until a part of a region has a leftover.
-async fn any_leftover(
-    cluster: &Cluster,
-    visit: &mut RegionVisit,
-) -> Result<Option<(EncodedRange, Leftover)>, Failure> {
-    let client = &cluster.kv();
-    let search = move |region: Region, part: EncodedRange| async move {
-        let leftover = match part.user_keys() {
-            Some((start, end)) => client.for_region(region).leftover(start, end).await?,
-            None => None,
-        };
-        Ok::<_, KvError>(Visited::Done(leftover.map(|leftover| (part, leftover))))
-    };
-
-    let mut found = None;
-    let collect = |result: Option<(EncodedRange, Leftover)>| {
-        if result.is_none() {
-            return ControlFlow::Continue(());
-        }
-        found = result;
-        ControlFlow::Break(())
-    };
-
-    visit.run(&cluster.pd, "RawScan", search, collect).await?;
-    Ok(found)
 }
 
 fn describe(leftover: &Leftover) -> String {

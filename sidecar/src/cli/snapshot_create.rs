@@ -83,7 +83,13 @@ pub async fn run(args: Args) -> Outcome {
     backup_txn::announce(&cluster, &request).await;
     let progress = Progress::default();
     // No snapshot is younger than no time at all, so one is always due.
-    let taking = due::protect(&cluster, request, Some(Duration::ZERO), &progress);
+    let taking = due::protect(
+        &cluster,
+        request,
+        Some(Duration::ZERO),
+        Duration::ZERO,
+        &progress,
+    );
     if let Some(report) = backup_txn::shown(taking, &progress).await? {
         args.output
             .show(&report, || backup_txn::text(&report, args.output.verbose))?;

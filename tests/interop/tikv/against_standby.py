@@ -15,6 +15,7 @@ from harness.parts import Dav, Volume
 from harness.standby import Standby
 from harness.txn_client import Mixture, Refused, TxnClient
 from harness.workplace import ANSWER_SECONDS, TARGET, end, wait_until
+from interop.launchers.fleet import http
 from interop.launchers.tikv_stores import TikvCluster
 from interop.tikv.against_tikv import WithTikv
 
@@ -79,6 +80,17 @@ class WithStandby(WithTikv):
         """Each TiKV computes its checksum by itself."""
         at = report["promoted_at"]["tso"]
         self.assertEqual((report["verified"], TxnClient(self.target.pd).checksum(at)), (True, self.client.checksum(at)), report)
+
+
+class UnusedCluster(WithStandby):
+    def test_a_batch_of_scans_does_not_miss_a_rollback_marker(self) -> None:
+        self.protect(is_written_by_tikv=False)
+        TxnClient(self.target.pd).begin().roll_back([b"marked"])
+
+        self.standby.follow()
+        self.assertEqual(self.standby.follower.wait(ANSWER_SECONDS), 11)
+        self.assertIn("at the key marked", self.place.path("standby-follower.log").read_text())
+        self.assertRegex(http(f"http://{self.target.tikv.status}/metrics"), r"tikv_server_grpc_req_batch_size_count [1-9]")
 
 
 class Failover(WithStandby):

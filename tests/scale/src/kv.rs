@@ -46,6 +46,48 @@ pub fn find_nothing(cluster: &Cluster, store: u64, request: RegionRequest) -> Re
     }
 }
 
+/// `BatchCommandsRequest` and its response, with only `RawScan`.
+#[derive(Message)]
+pub struct BatchRequest {
+    #[prost(message, repeated, tag = "1")]
+    requests: Vec<Command>,
+    #[prost(uint64, repeated, tag = "2")]
+    request_ids: Vec<u64>,
+}
+
+#[derive(Message)]
+struct Command {
+    #[prost(message, optional, tag = "19")]
+    raw_scan: Option<RegionRequest>,
+}
+
+#[derive(Message)]
+pub struct BatchResponse {
+    #[prost(message, repeated, tag = "1")]
+    responses: Vec<Reply>,
+    #[prost(uint64, repeated, tag = "2")]
+    request_ids: Vec<u64>,
+}
+
+#[derive(Message)]
+struct Reply {
+    #[prost(message, optional, tag = "19")]
+    raw_scan: Option<RegionResponse>,
+}
+
+/// Answers the first message of a stream. TiKV runs its commands concurrently, so they share one latency.
+pub fn batch(cluster: &Cluster, store: u64, request: BatchRequest) -> BatchResponse {
+    let reply = |command: Command| Reply {
+        raw_scan: command
+            .raw_scan
+            .map(|scan| find_nothing(cluster, store, scan)),
+    };
+    BatchResponse {
+        responses: request.requests.into_iter().map(reply).collect(),
+        request_ids: request.request_ids,
+    }
+}
+
 pub fn get(cluster: &Cluster, store: u64, request: RegionRequest) -> kvrpcpb::GetResponse {
     kvrpcpb::GetResponse {
         region_error: find_nothing(cluster, store, request).region_error,

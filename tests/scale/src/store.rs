@@ -144,6 +144,7 @@ async fn route(
             store.id,
             wire::read(body).await?,
         )),
+        "BatchCommands" => wire::reply(&kv::batch(cluster, store.id, wire::read(body).await?)),
         "KvGet" => wire::reply(&kv::get(cluster, store.id, wire::read(body).await?)),
         "KvScan" => wire::reply(&kv::scan(cluster, store.id, wire::read(body).await?)),
         "KvBatchGet" | "KvCheckTxnStatus" | "RawScan" | "MvccGetByKey" => wire::reply(

@@ -6,6 +6,7 @@ use pitr_archive::fetch::FetchError;
 use pitr_archive::verdict::{Facts, Grade};
 use pitr_archive::{Env, seals};
 use pitr_authority::archive_identity;
+use pitr_cluster::kv::BACKUP_AGE;
 use pitr_cluster::pd::is_history_lost;
 use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
@@ -26,24 +27,36 @@ use super::request::REPEATED_SNAPSHOT_INTERVAL;
 
 /// A snapshot that could not be finished for so long is given up: it would hold GC for ever.
 const GIVE_UP: Duration = Duration::from_secs(24 * 60 * 60);
+/// Snapshots that follow each other sooner are never delayed.
+const MIN_ROUTINE_INTERVAL: Duration = Duration::from_secs(60);
 
 /// A snapshot that an archive needs.
 pub struct DueSnapshot {
     archive: SharedStorage,
     at: Ts,
+    /// Whether only the age of its predecessor asks for it, so that no restore depends on it.
+    is_routine: bool,
 }
 
-/// Takes a snapshot into an archive whose log runs, if one is [due](find_due).
+/// Takes a snapshot into an archive whose log runs, if one is [due](find_due). If `max_delay` allows it, a routine snapshot
+/// waits until its time causes no warning in the logs of the stores.
 pub async fn protect(
     cluster: &Cluster,
     request: Request,
     age: Option<Duration>,
+    max_delay: Duration,
     progress: &Progress,
 ) -> Result<Option<SnapshotReport>, Failure> {
-    match find_due(cluster, &request, age).await? {
-        Some(due) => take(cluster, request, due, progress).await.map(Some),
-        None => Ok(None),
-    }
+    let Some(due) = find_due(cluster, &request, age).await? else {
+        return Ok(None);
+    };
+    let delay = if due.is_routine && max_delay >= BACKUP_AGE {
+        BACKUP_AGE
+    } else {
+        Duration::ZERO
+    };
+    let taken = take_after(cluster, request, due, progress, delay).await;
+    taken.map(Some)
 }
 
 /// Decides whether an archive needs a snapshot, and of which moment: one that was begun is finished. None is needed if the
@@ -88,7 +101,20 @@ pub async fn find_due(
         return Ok(None);
     }
     let at = begun.unwrap_or(now);
-    Ok(Some(DueSnapshot { archive, at }))
+    let is_periodic = age.is_some_and(|age| !age.is_zero());
+    let is_routine = is_periodic && begun.is_none() && is_routine(&timeline, now).await?;
+    Ok(Some(DueSnapshot {
+        archive,
+        at,
+        is_routine,
+    }))
+}
+
+async fn is_routine(timeline: &Timeline, now: Ts) -> Result<bool, Failure> {
+    let inventory = timeline.inventory(None).await?;
+    let newest = inventory.usable().map(|snapshot| snapshot.at).max();
+    let is_old = newest.is_some_and(|at| time::lag(now, at) >= MIN_ROUTINE_INTERVAL);
+    Ok(is_old && inventory.facts.needs_snapshot().is_none())
 }
 
 /// The part of [`find_due`] that depends only on the archive.
@@ -144,11 +170,21 @@ pub async fn needs_replacement(timeline: &Timeline) -> Result<bool, Failure> {
 /// finishes first, its result is reported.
 pub async fn take(
     cluster: &Cluster,
-    mut request: Request,
+    request: Request,
     due: DueSnapshot,
     progress: &Progress,
 ) -> Result<SnapshotReport, Failure> {
-    let (DueSnapshot { archive, at }, began) = (due, Instant::now());
+    take_after(cluster, request, due, progress, Duration::ZERO).await
+}
+
+async fn take_after(
+    cluster: &Cluster,
+    mut request: Request,
+    due: DueSnapshot,
+    progress: &Progress,
+    delay: Duration,
+) -> Result<SnapshotReport, Failure> {
+    let (DueSnapshot { archive, at, .. }, began) = (due, Instant::now());
     request.at = Some(at);
     request.archive = Some(archive.clone());
     request.storage = below(request.storage, &format!("{SNAPSHOTS_DIR}{at}"));
@@ -156,7 +192,7 @@ pub async fn take(
     let folder = request
         .clouds
         .open(&Location::from_backend(&request.storage)?)?;
-    let failure = match backup::take(cluster, request, progress).await {
+    let failure = match Box::pin(backup::take_after(cluster, request, progress, delay)).await {
         Ok(report) => return Ok(report),
         Err(failure) => failure,
     };

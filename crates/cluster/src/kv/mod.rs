@@ -3,6 +3,9 @@
 //! locks that hold back a checkpoint; and looks at what no read shows: raw keys beside it, and what
 //! transactions left. The few writes of our own are here too.
 
+mod backup_plan;
+mod backup_visit;
+mod batch_scan;
 mod changes;
 mod checksum;
 mod column_changes;
@@ -22,10 +25,13 @@ mod split;
 mod tidb;
 mod versions;
 mod visit;
+mod visit_pass;
 mod write;
 mod written_since;
 
-pub(crate) use changes::incremental_backup;
+pub use backup_plan::{BackupPlan, RequestSize};
+pub use backup_visit::{BACKUP_AGE, BackupReply, BackupVisit};
+pub(crate) use backup_visit::{incremental_backup, with_ranges};
 pub use changes::{Change, complement};
 pub(crate) use column_changes::{ColumnChangeReader, ColumnChanges};
 pub use error::{ApiSetting, KvError, region_error_text};

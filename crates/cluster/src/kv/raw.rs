@@ -17,22 +17,21 @@
 //! between a key and the end of all keys that share its first seven bytes lies no key of fewer than
 //! eight. So each page ends with a jump there, which leaves out most of what transactions wrote.
 
-use std::collections::{HashSet, VecDeque};
 use std::mem;
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use parking_lot::Mutex;
 use pitr_format::key::{TS_LEN, check_prefix, prefix_end, split_versioned};
 use pitr_format::{EncodedKey, EncodedRange, Ts};
 use pitr_proto::kvrpcpb::{self, KvPair};
 use pitr_proto::rawkv::tikv_client::TikvClient;
-use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use super::error::KvError;
 use super::scan::KvClient;
+use super::visit::{RegionVisit, Visited};
 use crate::pd::{Region, RegionListing};
 use crate::stores::StoreChannels;
 
@@ -42,11 +41,8 @@ pub const SHORT_KEY: usize = TS_LEN;
 const PAGE: u32 = 256;
 /// Pages of a region.
 const PAGES: u32 = 16;
-/// Requests under way at a time.
-const WORKERS: usize = 8;
-/// Times that a region is asked while it moves or its store fails, and the pause between them.
-const ATTEMPTS: u32 = 5;
-const PAUSE: Duration = Duration::from_millis(200);
+/// How long a region is asked while it moves or its store fails.
+const STALL_LIMIT: Duration = Duration::from_secs(1);
 /// What a store of API V2 says of a request of V1.
 const OTHER_API: &str = "ApiVersionNotMatched";
 /// How far ahead of PD's time at the beginning a transaction may have begun.
@@ -120,188 +116,191 @@ pub async fn find_raw_keys(
     now: Ts,
     limit: Duration,
 ) -> Result<Option<RawSearch>, KvError> {
-    let search = Arc::new(Search {
-        client: KvClient::with_stores(stores.clone()),
+    let client = KvClient::with_stores(stores.clone());
+    let mut search = Search {
         newest: Ts::compose(now.physical_ms() + AHEAD_MS, 0),
-        state: Mutex::default(),
-    });
-    let work = async {
-        search.plan(ranges, scope).await?;
-        let mut workers = JoinSet::new();
-        for _ in 0..WORKERS {
-            let search = search.clone();
-            workers.spawn(async move { search.work().await });
-        }
-        while workers.join_next().await.is_some() {}
-        Ok::<(), KvError>(())
+        ..Search::default()
     };
     // What was seen counts, whether there was time for all or not.
-    timeout(limit, work).await.unwrap_or(Ok(()))?;
-    let mut state = search.state.lock();
-    // There was no time to list them, so at least one was not looked into.
-    state.seen.regions = state.seen.regions.max(1);
-    Ok((!state.not_served).then(|| mem::take(&mut state.seen)))
-}
+    timeout(limit, search.run(&client, ranges, scope))
+        .await
+        .unwrap_or(Ok(()))?;
 
-struct Search {
-    client: KvClient,
-    /// No transaction began later.
-    newest: Ts,
-    state: Mutex<State>,
+    // Regions may have split or merged since they were counted.
+    let mut seen = search.seen;
+    seen.regions = if search.has_seen_all {
+        seen.looked_into
+    } else {
+        seen.regions.max(seen.looked_into + 1)
+    };
+    Ok((!search.not_served).then_some(seen))
 }
 
 #[derive(Default)]
-struct State {
-    queue: VecDeque<Cursor>,
+struct Search {
+    /// No transaction began later.
+    newest: Ts,
     seen: RawSearch,
-    not_served: bool,
-}
-
-/// The rest of a region.
-#[derive(Clone, Debug, PartialEq, Eq)]
-struct Cursor {
-    range: EncodedRange,
-    pages: u32,
-    failures: u32,
-}
-
-/// What became of a request.
-enum Page {
-    Keys(Vec<KvPair>, Box<Region>),
-    /// The region moves or its store fails.
-    Failed,
+    /// Whether the first page of every region was read.
+    has_seen_all: bool,
     /// The store has another API version, or no raw calls at all.
-    NotServed,
+    not_served: bool,
+    /// What the next round reads.
+    unread: Vec<EncodedRange>,
+}
+
+/// The first keys of a part of a region.
+struct Page {
+    region_id: u64,
+    part: EncodedRange,
+    pairs: Vec<KvPair>,
 }
 
 impl Search {
-    /// Lists the regions, those first that begin with a raw key, the others in no order: if the time
-    /// ends before all were looked into, they are no neighbours.
-    async fn plan(&self, ranges: &[EncodedRange], scope: RawScope) -> Result<(), KvError> {
-        let pd = self.client.pd();
-        let (mut known, mut bounds, mut others) = (HashSet::new(), Vec::new(), Vec::new());
-        let mut holes = 0;
+    /// Each round reads one page of every region that has more.
+    async fn run(
+        &mut self,
+        client: &KvClient,
+        ranges: &[EncodedRange],
+        scope: RawScope,
+    ) -> Result<(), KvError> {
+        let (suspects, others) = self.plan(client, ranges, scope).await?;
+        let has_seen_suspects = self.read_round(client, suspects, true).await;
+        let has_seen_others = self.read_round(client, others, true).await;
+        self.has_seen_all = has_seen_suspects && has_seen_others;
+
+        for _ in 1..PAGES {
+            let unread = mem::take(&mut self.unread);
+            self.read_round(client, unread, false).await;
+        }
+        Ok(())
+    }
+
+    /// Counts the regions. Returns the keys of those that begin with a raw key, and all other keys.
+    async fn plan(
+        &mut self,
+        client: &KvClient,
+        ranges: &[EncodedRange],
+        scope: RawScope,
+    ) -> Result<(Vec<EncodedRange>, Vec<EncodedRange>), KvError> {
+        let (mut suspects, mut others) = (Vec::new(), Vec::new());
+        let mut previous = None;
         let mut listing = RegionListing::new(ranges.to_vec());
-        while let Some(page) = listing.next_page(pd).await? {
-            holes += page.holes.len();
+        while let Some(page) = listing.next_page(client.pd()).await? {
+            self.seen.regions += page.holes.len();
+            others.extend_from_slice(&page.holes);
             for (region, part) in page.parts() {
                 let part = match scope {
                     RawScope::Regions => region.range(),
                     RawScope::Ranges => part,
                 };
-                if !known.insert(part.start.clone()) {
+                if previous.replace(part.clone()).as_ref() == Some(&part) {
                     continue;
                 }
+
+                self.seen.regions += 1;
                 match raw_bound(region) {
-                    Some(key) => bounds.push((part, Some(key))),
-                    None => others.push((region.meta.id, part)),
-                }
-            }
-        }
-        others.sort_by_key(|(id, _)| id.reverse_bits());
-        let others = others.into_iter().map(|(_, part)| (part, None));
-        let mut state = self.state.lock();
-        // Regions that PD does not know at the moment, while one splits for example, are not looked into.
-        state.seen.regions += holes;
-        for (range, bound) in bounds.into_iter().chain(others) {
-            state.seen.regions += 1;
-            if let Some(bound) = bound {
-                state.seen.add(bound);
-            }
-            state.queue.push_back(Cursor {
-                range,
-                pages: 0,
-                failures: 0,
-            });
-        }
-        Ok(())
-    }
-
-    async fn work(&self) {
-        loop {
-            let Some(mut cursor) = self.state.lock().queue.pop_front() else {
-                return;
-            };
-            match self.page(&cursor.range).await {
-                Page::Keys(pairs, region) => {
-                    let mut state = self.state.lock();
-                    if self.read(&pairs, &region, cursor.pages == 0, &mut state.seen) {
-                        state.queue.clear();
-                    } else if let Some(rest) = rest(&cursor.range, &pairs, &region) {
-                        if cursor.pages + 1 < PAGES {
-                            state.queue.push_back(Cursor {
-                                range: rest,
-                                pages: cursor.pages + 1,
-                                failures: 0,
-                            });
-                        }
+                    Some(key) => {
+                        self.seen.add(key);
+                        suspects.push(part);
                     }
-                }
-                Page::Failed if cursor.failures + 1 < ATTEMPTS => {
-                    sleep(PAUSE).await;
-                    cursor.failures += 1;
-                    self.state.lock().queue.push_back(cursor);
-                }
-                Page::Failed => {}
-                Page::NotServed => {
-                    let mut state = self.state.lock();
-                    state.queue.clear();
-                    state.not_served = true;
+                    None => others.push(part),
                 }
             }
         }
+        Ok((suspects, others))
     }
 
-    /// The first keys of a range, of one region.
-    async fn page(&self, range: &EncodedRange) -> Page {
-        let Ok(region) = self.client.pd().region_of(&range.start).await else {
-            return Page::Failed;
-        };
-        let Some(part) = region.range().intersect(range) else {
-            return Page::Failed;
-        };
-        let run = |channel, context, _: &Region| {
-            let request = kvrpcpb::RawScanRequest {
-                context: Some(kvrpcpb::Context {
-                    not_fill_cache: true,
-                    ..context
-                }),
-                start_key: part.start.clone(),
-                end_key: part.end.clone(),
-                limit: PAGE,
-                key_only: true,
-                ..Default::default()
-            };
-            async move { TikvClient::new(channel).raw_scan(request).await }
-        };
-        let refusal = match self.client.attempt("RawScan", &region, &run).await {
-            Ok(Ok(answer)) => match answer.kvs.first().and_then(|pair| pair.error.as_ref()) {
-                None => return Page::Keys(answer.kvs, Box::new(region)),
-                Some(error) if error.abort.contains(OTHER_API) => error.abort.clone(),
-                Some(_) => return Page::Failed,
-            },
-            Err(KvError::Refused { text, .. }) => text,
-            Ok(Err(_)) | Err(_) => return Page::Failed,
-        };
-        tracing::debug!(region = region.meta.id, refusal, "no raw keys are shown");
-        Page::NotServed
+    /// Returns whether a page of every region was read.
+    async fn read_round(
+        &mut self,
+        client: &KvClient,
+        ranges: Vec<EncodedRange>,
+        is_first: bool,
+    ) -> bool {
+        let mut regions = RegionVisit::new(ranges).with_stall_limit(STALL_LIMIT);
+        if !self.is_decided() {
+            let read = move |region: Region, part: EncodedRange| read_page(client, region, part);
+            let collect = |page: Option<Page>| self.add(page, is_first);
+            if let Err(error) = regions.run(client.pd(), "RawScan", read, collect).await {
+                tracing::debug!(%error, "some regions are not searched for raw keys");
+            }
+        }
+        regions.is_complete()
     }
 
-    /// Notes what a page shows; true if nothing worse can be found.
-    fn read(&self, pairs: &[KvPair], region: &Region, first: bool, seen: &mut RawSearch) -> bool {
-        seen.keys += pairs.len() as u64;
-        seen.looked_into += usize::from(first);
-        for pair in pairs {
+    fn add(&mut self, page: Option<Page>, is_first: bool) -> ControlFlow<()> {
+        let Some(page) = page else {
+            self.not_served = true;
+            return ControlFlow::Break(());
+        };
+
+        self.seen.keys += page.pairs.len() as u64;
+        self.seen.looked_into += usize::from(is_first);
+        self.unread.extend(rest(&page.part, &page.pairs));
+        for pair in page.pairs {
             if !is_transactional(&pair.key, self.newest) {
-                seen.add(RawKey {
-                    key: pair.key.clone(),
-                    region_id: region.meta.id,
+                self.seen.add(RawKey {
+                    key: pair.key,
+                    region_id: page.region_id,
                     is_bound: false,
                 });
             }
         }
-        seen.found.as_ref().is_some_and(RawKey::ends_tikv)
+
+        if self.is_decided() {
+            return ControlFlow::Break(());
+        }
+        ControlFlow::Continue(())
     }
+
+    /// Whether no further page can change the result.
+    fn is_decided(&self) -> bool {
+        self.not_served || self.seen.found.as_ref().is_some_and(RawKey::ends_tikv)
+    }
+}
+
+/// The result is `None` if the store does not serve the request.
+async fn read_page(
+    client: &KvClient,
+    region: Region,
+    part: EncodedRange,
+) -> Result<Visited<Option<Page>>, KvError> {
+    let run = |channel, context, _: &Region| {
+        let request = kvrpcpb::RawScanRequest {
+            context: Some(kvrpcpb::Context {
+                not_fill_cache: true,
+                ..context
+            }),
+            start_key: part.start.clone(),
+            end_key: part.end.clone(),
+            limit: PAGE,
+            key_only: true,
+            ..Default::default()
+        };
+        async move { TikvClient::new(channel).raw_scan(request).await }
+    };
+    let answer = client.attempt("RawScan", &region, &run).await;
+
+    let region_id = region.meta.id;
+    let refusal = match answer {
+        Ok(Ok(answer)) => match answer.kvs.first().and_then(|pair| pair.error.as_ref()) {
+            None => {
+                return Ok(Visited::Done(Some(Page {
+                    region_id,
+                    part,
+                    pairs: answer.kvs,
+                })));
+            }
+            Some(error) if error.abort.contains(OTHER_API) => error.abort.clone(),
+            Some(error) => return Ok(Visited::Retry(format!("{error:?}"))),
+        },
+        Err(KvError::Refused { text, .. }) => text,
+        Ok(Err(reason)) => return Ok(Visited::Retry(reason)),
+        Err(error) => return Ok(Visited::Retry(error.to_string())),
+    };
+    tracing::debug!(region = region_id, refusal, "no raw keys are shown");
+    Ok(Visited::Done(None))
 }
 
 /// The key that a region begins with, if it is no encoded key: only RawKV data is split there.
@@ -324,17 +323,11 @@ fn is_transactional(stored: &[u8], newest: Ts) -> bool {
     })
 }
 
-/// What is left of a range after a page of it.
-fn rest(range: &EncodedRange, pairs: &[KvPair], region: &Region) -> Option<EncodedRange> {
-    let start = match pairs.last() {
-        Some(last) if pairs.len() >= PAGE as usize => {
-            // No key of fewer than eight bytes lies before that.
-            prefix_end(&last.key[..last.key.len().min(SHORT_KEY - 1)])?.into()
-        }
-        _ if region.meta.end_key.is_empty() => return None,
-        // The region was split since it was listed.
-        _ => region.meta.end_key.clone(),
-    };
+/// What is left of a part of a region after a page of it.
+fn rest(range: &EncodedRange, pairs: &[KvPair]) -> Option<EncodedRange> {
+    let last = pairs.last().filter(|_| pairs.len() >= PAGE as usize)?;
+    // No key of fewer than eight bytes lies before that.
+    let start = prefix_end(&last.key[..last.key.len().min(SHORT_KEY - 1)])?;
     let rest = EncodedRange::new(start, range.end.clone());
     (!rest.is_empty()).then_some(rest)
 }
@@ -417,10 +410,9 @@ mod tests {
     fn a_page_that_is_not_full_is_the_end_of_its_region() {
         let range = EncodedRange::new(&b"a"[..], &b"m"[..]);
         let few = page([b"abc".to_vec()]);
-        assert_eq!(rest(&range, &few, &region(b"a", b"m")), None);
-        assert_eq!(rest(&range, &few, &region(b"a", b"")), None);
-        let split = rest(&range, &few, &region(b"a", b"f")).unwrap();
-        assert_eq!(split, EncodedRange::new(&b"f"[..], &b"m"[..]));
+        assert_eq!(rest(&range, &few), None);
+        let full = page(vec![b"abc".to_vec(); PAGE as usize]);
+        assert_eq!(rest(&range, &full), Some(EncodedRange::new("abd", "m")));
     }
 
     proptest! {
@@ -441,7 +433,7 @@ mod tests {
             short in proptest::collection::vec(prop_oneof![Just(0u8), Just(0xFF), any::<u8>()], 0..8),
         ) {
             let pairs = page(vec![last.clone(); PAGE as usize]);
-            let left = rest(&EncodedRange::ALL, &pairs, &region(b"", b""));
+            let left = rest(&EncodedRange::ALL, &pairs);
             let left = left.is_some_and(|left| left.contains(&short));
             prop_assert_eq!(left, short > last);
         }

@@ -143,13 +143,7 @@ impl KvClient {
         };
         let store_id = leader.store_id;
         let channel = self.stores.of(store_id).await?;
-        let context = kvrpcpb::Context {
-            region_id: region.meta.id,
-            region_epoch: region.meta.region_epoch,
-            peer: Some(leader),
-            ..Default::default()
-        };
-        match timeout(CALL_TIMEOUT, run(channel, context, region)).await {
+        match timeout(CALL_TIMEOUT, run(channel, context_of(region), region)).await {
             Ok(Ok(answer)) => {
                 let answer = answer.into_inner();
                 Ok(match answer.region_error() {
@@ -176,6 +170,16 @@ impl KvClient {
                 Ok(Err(format!("{place} did not answer in time")))
             }
         }
+    }
+}
+
+/// Addresses a request to the leader of a region.
+pub(super) fn context_of(region: &Region) -> kvrpcpb::Context {
+    kvrpcpb::Context {
+        region_id: region.meta.id,
+        region_epoch: region.meta.region_epoch,
+        peer: region.leader,
+        ..Default::default()
     }
 }
 

@@ -4,29 +4,27 @@
 //! Source: tikv/tikv `src/storage/mod.rs` (`raw_batch_put_atomic`), `components/resolved_ts/src/cmd.rs`.
 
 use std::collections::HashMap;
+use std::ops::ControlFlow;
 
 use bytes::Bytes;
-use futures::{StreamExt, stream};
 use pitr_format::key_version::KeyVersion;
 use pitr_format::{Cf, EncodedKey, EncodedRange, Ts};
 use pitr_proto::kvrpcpb;
 use pitr_proto::rawbatch::tikv_client::TikvClient;
+use tonic::Status;
 use tonic::transport::Channel;
-use tonic::{Response, Status};
 
 use super::error::{KvError, refused};
-use super::region_call::{RegionAnswer, Stub};
+use super::region_call::Stub;
 use super::scan::KvClient;
+use super::visit::{RegionVisit, Visited};
 use crate::pd::{Region, contiguous_prefix};
 use crate::stores::MAX_MESSAGE;
 
-/// The neighboring regions that are looked up together. Their keys are one batch.
+/// The neighboring regions whose keys are one batch.
 const BATCH_REGIONS: usize = 64;
 /// The regions of a batch that are called at the same time.
 const CONCURRENCY: usize = 16;
-
-/// Items with ascending keys, and their region if PD knows it.
-type Part<'a, T> = (Option<Region>, &'a [T]);
 
 /// Versions in a few neighboring regions. See [`KvClient::next_batch`].
 pub struct VersionBatch<'a> {
@@ -34,7 +32,7 @@ pub struct VersionBatch<'a> {
     pub range: EncodedRange,
     /// The versions that are left for later batches.
     pub rest: &'a [KeyVersion],
-    parts: Vec<Part<'a, KeyVersion>>,
+    versions: &'a [KeyVersion],
 }
 
 /// The smallest range that contains both user keys.
@@ -44,6 +42,10 @@ fn range_between(first: &[u8], last: &[u8]) -> EncodedRange {
         EncodedKey::encode(first).into_bytes(),
         EncodedKey::encode(&behind).into_bytes(),
     )
+}
+
+fn visit_of(range: EncodedRange) -> RegionVisit {
+    RegionVisit::new([range]).with_limits(CONCURRENCY, CONCURRENCY)
 }
 
 fn key_of_version(version: &KeyVersion) -> &Bytes {
@@ -58,6 +60,13 @@ fn key_itself(key: &Bytes) -> &Bytes {
 fn inside<'a, T>(region: &Region, items: &'a [T], key: impl Fn(&T) -> &Bytes) -> &'a [T] {
     let range = region.range();
     &items[..items.partition_point(|item| range.contains(EncodedKey::encode(key(item)).as_bytes()))]
+}
+
+/// The items whose ascending user keys are in the range.
+fn within<'a, T>(range: &EncodedRange, items: &'a [T], key: fn(&T) -> &Bytes) -> &'a [T] {
+    let encoded = |item: &T| EncodedKey::encode(key(item));
+    let rest = &items[items.partition_point(|item| !range.begins_by(encoded(item).as_bytes()))..];
+    &rest[..rest.partition_point(|item| range.contains(encoded(item).as_bytes()))]
 }
 
 impl KvClient {
@@ -84,16 +93,14 @@ impl KvClient {
         &self,
         versions: &'a [KeyVersion],
     ) -> Result<Option<VersionBatch<'a>>, KvError> {
-        let (parts, rest) = self.next_parts(versions, key_of_version).await?;
-        let batch = &versions[..versions.len() - rest.len()];
-        let (Some(first), Some(last)) = (batch.first(), batch.last()) else {
+        let Some((range, count)) = self.first_regions(versions, key_of_version).await? else {
             return Ok(None);
         };
-
+        let (versions, rest) = versions.split_at(count);
         Ok(Some(VersionBatch {
-            range: range_between(&first.key, &last.key),
+            range,
             rest,
-            parts,
+            versions,
         }))
     }
 
@@ -103,24 +110,29 @@ impl KvClient {
         batch: &VersionBatch<'_>,
         may_write: &impl Fn() -> bool,
     ) -> Result<(), KvError> {
-        let mut writes = Vec::new();
-        for (region, versions) in &batch.parts {
-            writes.push(self.put_part(region.clone(), versions, may_write));
-        }
+        let versions = batch.versions;
+        let put = move |region: Region, part: EncodedRange| {
+            self.put_part(region, within(&part, versions, key_of_version), may_write)
+        };
 
-        let mut results = stream::iter(writes).buffer_unordered(CONCURRENCY);
-        while let Some(result) = results.next().await {
-            result?;
-        }
-        Ok(())
+        let mut regions = visit_of(batch.range.clone());
+        regions
+            .run(
+                self.pd(),
+                "RawBatchPut",
+                put,
+                |()| ControlFlow::Continue(()),
+            )
+            .await
     }
 
     async fn put_part(
         &self,
-        mut cached: Option<Region>,
+        region: Region,
         versions: &[KeyVersion],
         may_write: &impl Fn() -> bool,
-    ) -> Result<(), KvError> {
+    ) -> Result<Visited<()>, KvError> {
+        let client = self.for_region(region);
         // A write record must never refer to a value that is not there.
         for cf in [Cf::Default, Cf::Write] {
             let records: Vec<_> = versions
@@ -155,9 +167,7 @@ impl KvClient {
                         TikvClient::new(channel).raw_batch_put(request).await
                     }
                 };
-                let (answer, region) = self
-                    .call_cached("RawBatchPut", cached.take(), first, put)
-                    .await?;
+                let (answer, region) = client.call_over("RawBatchPut", first, put).await?;
                 if !answer.error.is_empty() {
                     return Err(KvError::Refused {
                         call: "RawBatchPut",
@@ -165,10 +175,9 @@ impl KvClient {
                     });
                 }
                 rest = &rest[inside(&region, rest, |(key, _)| key).len()..];
-                cached = Some(region);
             }
         }
-        Ok(())
+        Ok(Visited::Done(()))
     }
 
     /// The values that ascending keys have at a time, whatever locks there are.
@@ -178,17 +187,18 @@ impl KvClient {
         at: Ts,
     ) -> Result<HashMap<Bytes, Bytes>, KvError> {
         let mut values = HashMap::new();
-        while !keys.is_empty() {
-            let (parts, rest) = self.next_parts(keys, key_itself).await?;
-            let mut reads = Vec::new();
-            for (region, part) in parts {
-                reads.push(self.read_part(region, part, at));
-            }
+        while let Some((range, count)) = self.first_regions(keys, key_itself).await? {
+            let (batch, rest) = keys.split_at(count);
+            let read = move |region: Region, part: EncodedRange| {
+                self.read_part(region, within(&part, batch, key_itself), at)
+            };
+            let collect = |found: HashMap<Bytes, Bytes>| {
+                values.extend(found);
+                ControlFlow::Continue(())
+            };
 
-            let mut results = stream::iter(reads).buffer_unordered(CONCURRENCY);
-            while let Some(result) = results.next().await {
-                values.extend(result?);
-            }
+            let mut regions = visit_of(range);
+            regions.run(self.pd(), "KvBatchGet", read, collect).await?;
             keys = rest;
         }
         Ok(values)
@@ -196,10 +206,11 @@ impl KvClient {
 
     async fn read_part(
         &self,
-        mut cached: Option<Region>,
+        region: Region,
         mut keys: &[Bytes],
         at: Ts,
-    ) -> Result<HashMap<Bytes, Bytes>, KvError> {
+    ) -> Result<Visited<HashMap<Bytes, Bytes>>, KvError> {
+        let client = self.for_region(region);
         let mut values = HashMap::new();
         while let Some(first) = keys.first() {
             let get = |channel: Channel, context: kvrpcpb::Context, region: &Region| {
@@ -217,9 +228,7 @@ impl KvClient {
                 };
                 async move { stub.kv_batch_get(request).await }
             };
-            let (answer, region) = self
-                .call_cached("KvBatchGet", cached.take(), first, get)
-                .await?;
+            let (answer, region) = client.call_over("KvBatchGet", first, get).await?;
             if let Some(error) = answer
                 .error
                 .iter()
@@ -231,61 +240,31 @@ impl KvClient {
             values.extend(answer.pairs.into_iter().map(|pair| (pair.key, pair.value)));
             keys = &keys[inside(&region, keys, |key| key).len()..];
         }
-        Ok(values)
+        Ok(Visited::Done(values))
     }
 
-    /// Divides the first items by region, with one request to PD. Also returns the other items.
-    async fn next_parts<'a, T>(
+    /// Returns the range and the number of the items in the first regions, or `None` if there are no items.
+    async fn first_regions<T>(
         &self,
-        items: &'a [T],
+        items: &[T],
         key: fn(&T) -> &Bytes,
-    ) -> Result<(Vec<Part<'a, T>>, &'a [T]), KvError> {
+    ) -> Result<Option<(EncodedRange, usize)>, KvError> {
         let (Some(first), Some(last)) = (items.first(), items.last()) else {
-            return Ok((Vec::new(), items));
+            return Ok(None);
         };
-        let range = range_between(key(first), key(last));
+        let all = range_between(key(first), key(last));
         let regions = self
             .pd()
-            .scan_regions(&range.start, &range.end, BATCH_REGIONS)
+            .scan_regions(&all.start, &all.end, BATCH_REGIONS)
             .await?;
 
-        let mut parts = Vec::new();
-        let mut rest = items;
-        for region in contiguous_prefix(regions, &range.start) {
-            let part = inside(&region, rest, key);
-            rest = &rest[part.len()..];
-            if !part.is_empty() {
-                parts.push((Some(region), part));
-            }
-        }
-
         // PD has no region for the first key while a split is being reported.
-        if parts.is_empty() {
-            return Ok((vec![(None, &items[..1])], &items[1..]));
-        }
-        Ok((parts, rest))
-    }
-
-    /// [`KvClient::call_over`] that first tries a region which was looked up before.
-    async fn call_cached<T, F, Fut>(
-        &self,
-        call: &'static str,
-        cached: Option<Region>,
-        key: &[u8],
-        run: F,
-    ) -> Result<(T, Region), KvError>
-    where
-        T: RegionAnswer,
-        F: Fn(Channel, kvrpcpb::Context, &Region) -> Fut,
-        Fut: Future<Output = Result<Response<T>, Status>>,
-    {
-        let encoded = EncodedKey::encode(key);
-        let cached = cached.filter(|region| region.range().contains(encoded.as_bytes()));
-        if let Some(region) = cached {
-            if let Ok(response) = self.attempt(call, &region, &run).await? {
-                return Ok((response, region));
-            }
-        }
-        self.call_over(call, key, run).await
+        let count = contiguous_prefix(regions, &all.start)
+            .pop()
+            .map(|region| EncodedRange::new(all.start, region.meta.end_key))
+            .map_or(0, |known| within(&known, items, key).len())
+            .max(1);
+        let range = range_between(key(first), key(&items[count - 1]));
+        Ok(Some((range, count)))
     }
 }

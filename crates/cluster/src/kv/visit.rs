@@ -3,7 +3,7 @@
 //! A visit holds the set of keys that are not done yet. Each pass lists the regions of that set and calls the visitor for each. Only
 //! a success removes keys from the set, so no split, merge, failure or cancellation can lose any: the next pass finds them again.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::pin::pin;
 use std::time::Duration;
@@ -16,19 +16,8 @@ use pitr_format::key::first_user_key;
 use tokio::time::{Instant, sleep};
 
 use super::error::{KvError, hex};
-use crate::backoff::Backoff;
-use crate::pd::{PdClient, Region, RegionListing, RegionPage, disjoint};
-
-const MAX_RUNNING: usize = 256;
-const MAX_RUNNING_PER_STORE: usize = 4;
-/// The listing waits while this many regions are queued.
-const MAX_QUEUED: usize = 4096;
-/// A pass stops listing once it has left this many parts to the next, which bounds the set of remaining keys.
-const MAX_DEFERRED: usize = 65_536;
-/// After this many failures in a row, the other regions of a store are left to the next pass.
-const STORE_FAILURES: u32 = 4;
-/// How long a visit continues without progress. Longer than an election.
-const STALL_LIMIT: Duration = Duration::from_secs(30);
+use super::visit_pass::{Deadline, Limits, Pass};
+use crate::pd::{PdClient, Region, RegionListing, disjoint};
 
 /// The result of visiting a part of a region.
 #[derive(Debug)]
@@ -41,13 +30,19 @@ pub enum Visited<T> {
     Retry(String),
 }
 
+/// Keys of one region.
+#[derive(Clone)]
+pub(super) struct Part {
+    pub region: Region,
+    pub range: EncodedRange,
+}
+
 /// A visit in progress.
 #[derive(Clone, Debug)]
 pub struct RegionVisit {
     /// Disjoint ranges, as ends by their starts.
     remaining: BTreeMap<Bytes, Bytes>,
-    max_running: usize,
-    max_running_per_store: usize,
+    pub(super) limits: Limits,
 }
 
 impl RegionVisit {
@@ -56,16 +51,26 @@ impl RegionVisit {
         let ranges = disjoint(ranges).into_iter();
         RegionVisit {
             remaining: ranges.map(|range| (range.start, range.end)).collect(),
-            max_running: MAX_RUNNING,
-            max_running_per_store: MAX_RUNNING_PER_STORE,
+            limits: Limits::default(),
         }
     }
 
-    /// Sets how many regions are visited at a time, in total and on each store. The defaults suit cheap requests.
+    /// Sets how many requests run at a time, in total and on each store. The defaults suit cheap requests.
     pub fn with_limits(mut self, total: usize, per_store: usize) -> Self {
-        self.max_running = total.max(1);
-        self.max_running_per_store = per_store.max(1);
+        self.limits.running = total.max(1);
+        self.limits.running_per_store = per_store.max(1);
         self
+    }
+
+    /// Sets how long the visit continues without progress. The default of 30 s outlasts an election.
+    pub fn with_stall_limit(mut self, limit: Duration) -> Self {
+        self.limits.stall = limit;
+        self
+    }
+
+    /// Whether all ranges are done.
+    pub fn is_complete(&self) -> bool {
+        self.remaining.is_empty()
     }
 
     /// The ranges that are not done yet, ascending.
@@ -79,57 +84,91 @@ impl RegionVisit {
     /// Calls `visit` with each region and the part of the ranges in it, in no particular order, and passes the results to
     /// `collect`, which may end the run early. The collected results cover each key exactly once. `call` names the request in errors.
     ///
-    /// Fails with the first error of `visit` or PD, or after 30 s without progress. After an error or a cancellation, another run
+    /// Fails with the first error of `visit` or PD, or at the stall limit. After an error or a cancellation, another run
     /// continues with what remains. Calls that were running are dropped and repeated then, so `visit` must be idempotent.
     pub async fn run<T, F, Fut, C>(
         &mut self,
         pd: &PdClient,
         call: &'static str,
         visit: F,
-        mut collect: C,
+        collect: C,
     ) -> Result<(), KvError>
     where
         F: Fn(Region, EncodedRange) -> Fut,
         Fut: Future<Output = Result<Visited<T>, KvError>>,
         C: FnMut(T) -> ControlFlow<()>,
     {
-        let mut backoff = Backoff::for_regions(pd.cluster_id());
-        let mut last_progress = Instant::now();
-        loop {
-            let mut pass = Pass::new(self.max_running_per_store);
-            let flow = self.run_pass(pd, &mut pass, &visit, &mut collect).await?;
-            let first = self.remaining.keys().next();
-            let Some(first) = first.filter(|_| flow.is_continue()) else {
-                return Ok(());
-            };
-
-            if pass.has_progressed {
-                backoff.reset();
-                last_progress = Instant::now();
-            } else if backoff.attempts() > 0 && last_progress.elapsed() >= STALL_LIMIT {
-                return Err(KvError::Exhausted {
-                    call,
-                    key: hex(&first_user_key(first)),
-                    attempts: backoff.attempts() + 1,
-                    last: pass.last_failure,
-                });
+        let visit_one = |mut parts: Vec<Part>| {
+            let visiting = parts.pop().map(|part| visit(part.region, part.range));
+            async move {
+                let Some(visiting) = visiting else {
+                    return Ok::<Vec<Visited<T>>, KvError>(Vec::new());
+                };
+                let result = visiting.await?;
+                Ok(vec![result])
             }
+        };
+        Box::pin(self.run_batches(pd, call, 1, visit_one, collect)).await
+    }
 
-            tracing::debug!(call, parts = pass.deferred, reason = %pass.last_failure, "trying again");
-            sleep(backoff.next_delay()).await;
+    /// [`RegionVisit::run`] with up to `batch_size` parts of one store in each call. The results are in their order; the parts
+    /// behind the last result are not done.
+    pub(super) async fn run_batches<T, F, Fut, C>(
+        &mut self,
+        pd: &PdClient,
+        call: &'static str,
+        batch_size: usize,
+        visit: F,
+        mut collect: C,
+    ) -> Result<(), KvError>
+    where
+        F: Fn(Vec<Part>) -> Fut,
+        Fut: Future<Output = Result<Vec<Visited<T>>, KvError>>,
+        C: FnMut(T) -> ControlFlow<()>,
+    {
+        let mut deadline = Deadline::new(self.limits, pd.cluster_id(), Instant::now());
+        loop {
+            let mut pass = Pass::new(self.limits);
+            let flow = self
+                .run_pass(pd, &mut pass, batch_size, &visit, &mut collect)
+                .await?;
+            if flow.is_break() || self.is_complete() {
+                return Ok(());
+            }
+            sleep(self.pause_after(&pass, &mut deadline, call)?).await;
         }
+    }
+
+    /// Returns the pause after a pass that has left keys, or fails at the stall limit.
+    pub(super) fn pause_after<T>(
+        &self,
+        pass: &Pass<T>,
+        deadline: &mut Deadline,
+        call: &'static str,
+    ) -> Result<Duration, KvError> {
+        tracing::debug!(call, parts = pass.deferred, reason = %pass.last_failure, "keys are left");
+        let first = self.remaining.keys().next();
+        deadline
+            .after_pass(pass.has_progressed, Instant::now())
+            .map_err(|attempts| KvError::Exhausted {
+                call,
+                key: first.map_or_else(String::new, |key| hex(&first_user_key(key))),
+                attempts,
+                last: pass.last_failure.clone(),
+            })
     }
 
     async fn run_pass<T, F, Fut, C>(
         &mut self,
         pd: &PdClient,
-        pass: &mut Pass,
+        pass: &mut Pass<Part>,
+        batch_size: usize,
         visit: &F,
         collect: &mut C,
     ) -> Result<ControlFlow<()>, KvError>
     where
-        F: Fn(Region, EncodedRange) -> Fut,
-        Fut: Future<Output = Result<Visited<T>, KvError>>,
+        F: Fn(Vec<Part>) -> Fut,
+        Fut: Future<Output = Result<Vec<Visited<T>>, KvError>>,
         C: FnMut(T) -> ControlFlow<()>,
     {
         let mut listing = RegionListing::new(self.remaining());
@@ -139,34 +178,51 @@ impl RegionVisit {
             let mut next_page = pin!(listing.next_page(pd));
             let mut is_listing = false;
             let page = loop {
-                while running.len() < self.max_running {
-                    let Some(part) = pass.start_next() else {
+                // A page has only a few regions of each store, so batches wait until the queues are full.
+                while batch_size == 1 || !has_more || !pass.has_room() {
+                    let Some((store_id, parts)) = pass.start_next(batch_size) else {
                         break;
                     };
-                    let result = visit(part.region.clone(), part.range.clone());
-                    running.push(async move { (part, result.await) });
+                    let results = visit(parts.clone());
+                    running.push(async move { (store_id, parts, results.await) });
                 }
 
                 // Once started, the request is polled to its end, because it holds up other listings.
                 is_listing |= has_more && pass.has_room();
                 tokio::select! {
                     page = &mut next_page, if is_listing => break page?,
-                    Some((part, result)) = running.next() => {
-                        if let Some(value) = self.record(pass, part, result?) {
-                            if collect(value).is_break() {
-                                return Ok(ControlFlow::Break(()));
+                    Some((store_id, parts, results)) = running.next() => {
+                        pass.release(store_id);
+                        for (part, result) in parts.into_iter().zip(results?) {
+                            if let Some(value) = self.record(pass, part, result) {
+                                if collect(value).is_break() {
+                                    return Ok(ControlFlow::Break(()));
+                                }
                             }
                         }
                     }
                     else => return Ok(ControlFlow::Continue(())),
                 }
             };
-            pass.add_page(page.unwrap_or_default());
+
+            let page = page.unwrap_or_default();
+            pass.defer_unled(&page);
+            for (region, range) in page.parts() {
+                if let Some(leader) = region.leader {
+                    let region = region.clone();
+                    pass.enqueue(leader.store_id, Part { region, range });
+                }
+            }
         }
     }
 
     /// Accounts for the result of a call, and returns its value.
-    fn record<T>(&mut self, pass: &mut Pass, mut part: Part, result: Visited<T>) -> Option<T> {
+    fn record<T>(
+        &mut self,
+        pass: &mut Pass<Part>,
+        mut part: Part,
+        result: Visited<T>,
+    ) -> Option<T> {
         let store_id = part.region.leader_store();
         match result {
             Visited::Retry(reason) => {
@@ -182,7 +238,7 @@ impl RegionVisit {
                 let start = std::mem::replace(&mut part.range.start, key.clone());
                 self.remove(EncodedRange::new(start, key));
                 pass.succeed(store_id);
-                pass.enqueue(part);
+                pass.enqueue(store_id, part);
                 Some(value)
             }
             Visited::Until(_, value) | Visited::Done(value) => {
@@ -193,12 +249,15 @@ impl RegionVisit {
         }
     }
 
-    /// Removes a range that lies within one of the remaining ones.
-    fn remove(&mut self, done: EncodedRange) {
+    /// Removes a range that is not empty. Returns false, and changes nothing, unless all of its keys were remaining.
+    pub(super) fn remove(&mut self, done: EncodedRange) -> bool {
         let around = self.remaining.range(..=done.start.clone()).next_back();
         let Some((start, end)) = around.map(|(start, end)| (start.clone(), end.clone())) else {
-            return;
+            return false;
         };
+        if !end.is_empty() && (done.end.is_empty() || done.end > end) {
+            return false;
+        }
 
         if start == done.start {
             self.remaining.remove(&start);
@@ -208,124 +267,26 @@ impl RegionVisit {
         if end != done.end {
             self.remaining.insert(done.end, end);
         }
+        true
     }
 }
 
-/// Keys of one region.
-struct Part {
-    region: Region,
-    range: EncodedRange,
-}
+#[cfg(test)]
+mod tests {
+    use super::*;
 
-#[derive(Default)]
-struct StoreQueue {
-    parts: VecDeque<Part>,
-    running: usize,
-    /// Failures since the last success.
-    failures: u32,
-    /// Whether the store is in `Pass::ready`.
-    is_ready: bool,
-}
+    #[test]
+    fn a_range_is_removed_only_if_all_of_its_keys_remain() {
+        let range = |start: &'static str, end: &'static str| EncodedRange::new(start, end);
+        let mut visit = RegionVisit::new([range("b", "")]);
+        assert!(visit.remove(range("d", "f")));
 
-/// Decides which of the listed parts runs next, without I/O.
-#[derive(Default)]
-struct Pass {
-    max_running_per_store: usize,
-    stores: BTreeMap<u64, StoreQueue>,
-    /// The stores that have a queued part and a free slot. They take turns.
-    ready: VecDeque<u64>,
-    queued: usize,
-    /// The number of parts that are left to the next pass.
-    deferred: usize,
-    has_progressed: bool,
-    last_failure: String,
-}
-
-impl Pass {
-    fn new(max_running_per_store: usize) -> Self {
-        Pass {
-            max_running_per_store,
-            ..Pass::default()
+        for (start, end) in [("a", "c"), ("c", "e"), ("d", "f"), ("e", "g"), ("c", "")] {
+            assert!(!visit.remove(range(start, end)), "{start}-{end}");
         }
-    }
+        assert_eq!(visit.remaining(), [range("b", "d"), range("f", "")]);
 
-    fn has_room(&self) -> bool {
-        self.queued < MAX_QUEUED && self.deferred < MAX_DEFERRED
-    }
-
-    fn add_page(&mut self, page: RegionPage) {
-        if let Some(hole) = page.holes.first() {
-            self.deferred += page.holes.len();
-            self.last_failure = format!("PD has no region for {hole:?}");
-        }
-
-        for (region, range) in page.parts() {
-            if region.leader.is_some() {
-                let region = region.clone();
-                self.enqueue(Part { region, range });
-            } else {
-                self.deferred += 1;
-                self.last_failure = format!("region {} has no leader", region.meta.id);
-            }
-        }
-    }
-
-    fn enqueue(&mut self, part: Part) {
-        let store_id = part.region.leader_store();
-        let store = self.stores.entry(store_id).or_default();
-        if store.failures >= STORE_FAILURES {
-            self.deferred += 1;
-            return;
-        }
-
-        store.parts.push_back(part);
-        self.queued += 1;
-        self.update_ready(store_id);
-    }
-
-    fn start_next(&mut self) -> Option<Part> {
-        while let Some(store_id) = self.ready.pop_front() {
-            let store = self.stores.entry(store_id).or_default();
-            store.is_ready = false;
-            if let Some(part) = store.parts.pop_front() {
-                store.running += 1;
-                self.queued -= 1;
-                self.update_ready(store_id);
-                return Some(part);
-            }
-        }
-        None
-    }
-
-    fn succeed(&mut self, store_id: u64) {
-        let store = self.stores.entry(store_id).or_default();
-        store.running -= 1;
-        store.failures = 0;
-        self.has_progressed = true;
-        self.update_ready(store_id);
-    }
-
-    fn fail(&mut self, store_id: u64, reason: String) {
-        let store = self.stores.entry(store_id).or_default();
-        store.running -= 1;
-        store.failures += 1;
-        self.deferred += 1;
-        self.last_failure = reason;
-
-        if store.failures >= STORE_FAILURES {
-            self.queued -= store.parts.len();
-            self.deferred += store.parts.len();
-            store.parts.clear();
-        }
-        self.update_ready(store_id);
-    }
-
-    fn update_ready(&mut self, store_id: u64) {
-        let store = self.stores.entry(store_id).or_default();
-        let can_start = !store.parts.is_empty() && store.running < self.max_running_per_store;
-        if can_start && !store.is_ready {
-            store.is_ready = true;
-            self.ready.push_back(store_id);
-        }
+        assert!(visit.remove(range("f", "")) && visit.remove(range("b", "d")));
+        assert!(visit.is_complete());
     }
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 use pitr_format::Ts;
 
 use super::reader::PAGE_RECORDS;
+use crate::kv::BACKUP_AGE;
 
 /// Interval for small regions: that of the change stream's resolved timestamps.
 const SHORT_INTERVAL: Duration = Duration::from_secs(1);
@@ -14,9 +15,6 @@ pub(super) const QUIET_INTERVAL: Duration = Duration::from_secs(5);
 const INTERVAL_PER_REGION: Duration = Duration::from_millis(50);
 /// With two kinds of shared reads, a store with many polled regions sends PD one request a second.
 const MAX_READ_SPACING: Duration = Duration::from_secs(2);
-/// From 8.5.7 on, a store logs a warning and asks PD if the timestamp of a backup is newer than the one that it caches. By default, it
-/// renews that every 15 s.
-const BACKUP_AGE: Duration = Duration::from_secs(20);
 
 /// The intervals of one store.
 #[derive(Clone, Copy)]

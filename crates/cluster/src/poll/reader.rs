@@ -19,7 +19,7 @@ use tonic::{Response, Status};
 use super::lock_record::start_of_change;
 use crate::backoff::Backoff;
 use crate::cdc::{EndKind, EndReason};
-use crate::kv::{RegionAnswer, end_at, incremental_backup, region_error_text};
+use crate::kv::{RegionAnswer, end_at, incremental_backup, region_error_text, with_ranges};
 use crate::net::describe;
 use crate::pd::Region;
 use crate::stores::{CALL_TIMEOUT, MAX_MESSAGE, StoreChannels};
@@ -259,7 +259,8 @@ impl RegionReader {
         if after.is_zero() || sub_ranges.is_empty() || key_range(&hull).is_none() {
             return Some(HashSet::new());
         }
-        let request = incremental_backup(self.stores.pd().cluster_id(), sub_ranges, after, until)?;
+        let template = incremental_backup(self.stores.pd().cluster_id(), after, until);
+        let request = with_ranges(template, sub_ranges)?;
         let mut client = BackupClient::new(self.channel().await.ok()?);
         let collecting = async {
             let mut responses = client.backup(request).await?.into_inner();

@@ -3,16 +3,24 @@
 use std::future::{pending, ready};
 use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 use std::time::Duration;
 
 use bytes::Bytes;
-use pitr_cluster::kv::{KvError, RegionVisit, Visited};
+use futures::stream::{self, BoxStream, StreamExt};
+use pitr_cluster::kv::{BackupReply, BackupVisit, KvError, RegionVisit, RequestSize, Visited};
 use pitr_cluster::pd::{PdClient, PdOptions, Region, RegionListing};
 use pitr_cluster::stores::{StoreChannels, StoreError};
-use pitr_format::EncodedRange;
-use pitr_proto::metapb;
+use pitr_format::key::first_user_key;
+use pitr_format::{EncodedKey, EncodedRange};
+use pitr_proto::backup::backup_server::{Backup, BackupServer};
+use pitr_proto::backup::error::Detail;
+use pitr_proto::backup::{self, BackupRequest, BackupResponse};
+use pitr_proto::{kvrpcpb, metapb};
+use tonic::transport::Server;
+use tonic::{Request, Response, Status};
 
+use crate::fake::{bind, serve};
 use crate::pd::{Shared, cluster};
 
 fn keys(range: Range<u8>) -> EncodedRange {
@@ -237,4 +245,88 @@ async fn one_list_serves_all_stores_until_one_of_them_fails() {
     channels.forget(2);
     let unknown = channels.of(2).await;
     assert!(matches!(unknown, Err(StoreError::Unknown { store_id: 2 })));
+}
+
+/// Answers for each key of a request, as if the leaders of all its regions had just moved here. Key 5 may be locked.
+struct EagerStore {
+    is_locked: Arc<AtomicBool>,
+}
+
+#[tonic::async_trait]
+impl Backup for EagerStore {
+    type backupStream = BoxStream<'static, Result<BackupResponse, Status>>;
+
+    async fn backup(
+        &self,
+        request: Request<BackupRequest>,
+    ) -> Result<Response<Self::backupStream>, Status> {
+        let (request, is_locked) = (request.into_inner(), self.is_locked.load(SeqCst));
+        let respond = move |key: u8| {
+            let lock = kvrpcpb::KeyError {
+                locked: Some(kvrpcpb::LockInfo {
+                    key: vec![key].into(),
+                    ..Default::default()
+                }),
+                ..Default::default()
+            };
+            let error = backup::Error {
+                detail: Some(Detail::KvError(lock)),
+                ..Default::default()
+            };
+            BackupResponse {
+                error: (is_locked && key == 5).then_some(error),
+                start_key: vec![key].into(),
+                end_key: vec![key + 1].into(),
+                ..Default::default()
+            }
+        };
+        let responses = stream::iter(request.start_key[0]..request.end_key[0]).map(respond);
+        Ok(Response::new(responses.map(Ok).boxed()))
+    }
+}
+
+#[tokio::test]
+async fn a_backup_reports_each_key_once_and_repeats_only_the_locked_region() {
+    let (shared, pd) = twenty_regions().await;
+    let encoded = |key: u8| EncodedKey::encode(&[key]).into_bytes();
+    let regions = (1..9u8).map(|key| metapb::Region {
+        start_key: encoded(key),
+        end_key: encoded(key + 1),
+        ..region(key..key + 1, u64::from(key % 2) + 1)
+    });
+    *shared.regions.lock() = regions.collect();
+
+    let is_locked = Arc::new(AtomicBool::new(true));
+    for id in [1, 2] {
+        let (listener, address) = bind().await;
+        let service = BackupServer::new(EagerStore {
+            is_locked: is_locked.clone(),
+        });
+        serve(listener, Server::builder().add_service(service));
+        shared.stores.lock().push(metapb::Store {
+            id,
+            address,
+            ..Default::default()
+        });
+    }
+
+    let regions = RegionVisit::new([EncodedRange::new(encoded(1), encoded(9))]);
+    let mut visit = BackupVisit::new(StoreChannels::new(pd), regions, Duration::from_secs(600));
+    let template = BackupRequest::default();
+    let (mut planned, mut done, mut locked) = (Vec::new(), Vec::new(), Vec::new());
+    while let Some(plan) = visit.next_pass(RequestSize::Regions(32)).await.unwrap() {
+        planned.push(plan.regions);
+        while let Some(reply) = visit.next_reply(&template).await {
+            match reply {
+                BackupReply::Done(range, _) => done.push(first_user_key(&range.start)[0]),
+                BackupReply::Locked(key) => locked.push(key[0]),
+                BackupReply::Failed(reason) => panic!("{reason}"),
+            }
+        }
+        is_locked.store(false, SeqCst);
+    }
+
+    done.sort_unstable();
+    assert_eq!(done, Vec::from_iter(1..9));
+    assert_eq!((planned, locked), (vec![8, 1], vec![5, 5]));
 }

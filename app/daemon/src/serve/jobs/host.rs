@@ -110,6 +110,7 @@ impl SourceCluster for TaskHost {
             &self.runner.cluster,
             request,
             Some(max_age),
+            self.runner.config.log_backup.max_flush_interval.get(),
             &Progress::default(),
         )
         .await

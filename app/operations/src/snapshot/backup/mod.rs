@@ -12,7 +12,6 @@ mod answered;
 pub mod estimate;
 pub mod folders;
 mod kept;
-mod pieces;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -20,13 +19,10 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::StreamExt;
-use futures::future::join_all;
-use parking_lot::Mutex;
 use pitr_archive::encryption::write_keys;
-use pitr_cluster::backoff::Backoff;
-use pitr_cluster::kv::{KvError, LockMode, LockResolution};
-use pitr_cluster::net::describe;
+use pitr_cluster::kv::{
+    BackupReply, BackupVisit, KvError, LockMode, LockResolution, RegionVisit, RequestSize,
+};
 use pitr_cluster::pd::{Region, RegionListing, is_history_lost};
 use pitr_cluster::stores::StoreChannels;
 use pitr_encryption::Keys;
@@ -41,22 +37,18 @@ use pitr_foundation::cluster::{Cluster, gc_holds, scan};
 use pitr_foundation::ranges::{self, RawRange};
 use pitr_foundation::storage::if_exists;
 use pitr_foundation::time;
-use pitr_proto::backup::backup_client::BackupClient;
-use pitr_proto::backup::error::Detail;
 use pitr_proto::backup::storage_backend::Backend;
-use pitr_proto::backup::{BackupRequest, BackupResponse, CompressionType, File, StorageBackend};
+use pitr_proto::backup::{BackupRequest, CompressionType, File, StorageBackend};
 use pitr_storage::cloud::{CloudAccess, with_write_checksums};
 use pitr_storage::{Location, ObjectInfo, SharedStorage, StorageErrorKind};
 use pitr_timeline::snapshot_head::{Head, wanted};
 use pitr_timeline::{catalog, lineage, snapshot_folders};
 use schemars::JsonSchema;
 use serde::Serialize;
-use tokio::time::{Instant, sleep, timeout};
-use tonic::transport::Channel;
+use tokio::time::{Instant, sleep};
 
 use self::answered::Answered;
 use self::kept::Keeper;
-use self::pieces::{Piece, Pieces};
 
 /// GC is held for so long, and that is renewed in a third of it.
 const HOLD: Duration = Duration::from_secs(3600);
@@ -144,6 +136,16 @@ pub async fn take(
     request: Request,
     progress: &Progress,
 ) -> Result<SnapshotReport, Failure> {
+    take_after(cluster, request, progress, Duration::ZERO).await
+}
+
+/// [`take`] with a delay between blocking GC and the first request to a store.
+pub(super) async fn take_after(
+    cluster: &Cluster,
+    request: Request,
+    progress: &Progress,
+    delay: Duration,
+) -> Result<SnapshotReport, Failure> {
     let began = Instant::now();
     let asked_for = match &request.ranges[..] {
         [] => &[ranges::everything()],
@@ -161,6 +163,9 @@ pub async fn take(
     };
     let (head, resumed) = begin(cluster, &storage, &request, key.as_ref()).await?;
     let hold = hold_gc(cluster, &head).await?;
+    if !delay.is_zero() {
+        sleep(delay).await;
+    }
     let taking = Taking {
         cluster,
         stores: StoreChannels::new(cluster.pd.clone()),
@@ -170,7 +175,6 @@ pub async fn take(
         request: &request,
         key: key.as_ref(),
         progress,
-        trouble: Mutex::default(),
     };
     let files = tokio::select! {
         answered = taking.run() => answered?.into_files(),
@@ -436,238 +440,146 @@ struct Taking<'a> {
     request: &'a Request,
     key: Option<&'a DataKey>,
     progress: &'a Progress,
-    /// Why the last region that was not answered was not.
-    trouble: Mutex<Trouble>,
 }
 
-#[derive(Default)]
-struct Trouble {
-    what: String,
-    /// Rounds in a row in which a store failed in a way that asking elsewhere does not mend.
-    failures: u32,
-    has_failed: bool,
-    /// The raw keys of the locks that the stores have reported in this round.
-    locked: Vec<Bytes>,
-}
-
-/// What the stores have answered, and where that is kept.
+/// What the stores have answered, and where that is stored.
 struct Answers {
     answered: Answered,
     keeper: Keeper,
-    kept_at: Instant,
+    stored_at: Instant,
+    /// The passes with a failure of a store since the last answer.
+    failed_passes: u32,
 }
 
 impl Taking<'_> {
     async fn run(&self) -> Result<Answered, Failure> {
         let mut answered = Answered::default();
         let keeper = Keeper::load(&self.storage, self.ts, &mut answered).await?;
-        let answers = tokio::sync::Mutex::new(Answers {
+        // A limit on the total would leave stores of a large cluster idle for hours.
+        let regions = RegionVisit::new(answered.gaps(&self.wanted))
+            .with_limits(usize::MAX, REQUESTS_PER_STORE)
+            .with_stall_limit(PATIENCE);
+        let mut visit = BackupVisit::new(self.stores.clone(), regions, SILENCE);
+        let mut answers = Answers {
             answered,
             keeper,
-            kept_at: Instant::now(),
-        });
-        let mut backoff = Backoff::for_regions(self.ts.get());
-        let (mut left, mut moved) = (u64::MAX, Instant::now());
+            stored_at: Instant::now(),
+            failed_passes: 0,
+        };
+
         loop {
-            let gaps = answers.lock().await.answered.gaps(&self.wanted);
-            if gaps.is_empty() {
-                return Ok(answers.into_inner().answered);
+            let plan = match visit.next_pass(self.request_size()).await {
+                Ok(Some(plan)) => plan,
+                Ok(None) => break,
+                Err(KvError::Exhausted { last, .. }) => return Err(self.unfinished(&last)),
+                Err(error) => return Err(error.into()),
+            };
+            if let Some(region) = &plan.first_skipped {
+                return Err(raw_bounds(region));
             }
-            let pieces = self.pieces(&gaps).await?;
-            let count: u64 = pieces.values().flatten().map(|piece| piece.regions).sum();
             let done = self.progress.done.load(Relaxed);
-            self.progress.regions.store(done + count, Relaxed);
-            if done != left {
-                (left, moved) = (done, Instant::now());
-                backoff.reset();
-            } else {
-                self.give_up(moved)?;
-                sleep(backoff.next_delay()).await;
+            self.progress.regions.store(done + plan.regions, Relaxed);
+            self.run_pass(&mut visit, &mut answers).await?;
+        }
+
+        // The visit keeps its own account, and the list of files must not depend on that alone.
+        match answers.answered.gaps(&self.wanted).first() {
+            None => Ok(answers.answered),
+            Some(gap) => {
+                let gap = ranges::show_encoded(gap);
+                Err(self.unfinished(&format!("no store has answered for {gap}")))
             }
-            let asked = pieces
-                .into_iter()
-                .map(|(store, pieces)| self.ask(store, pieces, &answers));
-            for ended in join_all(asked).await {
-                ended?;
-            }
-            {
-                let mut trouble = self.trouble.lock();
-                trouble.failures += u32::from(std::mem::take(&mut trouble.has_failed));
-            }
-            if let Err(error) = self.resolve().await {
-                tracing::info!(%error, "locks are not resolved yet");
-            }
-            let mut answers = answers.lock().await;
-            let Answers { keeper, .. } = &mut *answers;
-            keeper.flush(&self.storage).await?;
         }
     }
 
-    /// Fails if nothing has moved for too long.
-    fn give_up(&self, moved: Instant) -> Result<(), Failure> {
-        let trouble = self.trouble.lock();
-        if trouble.failures < FAILURES && moved.elapsed() < PATIENCE {
-            return Ok(());
+    /// A new rate limit counts from the next request on, so these are short while there is one.
+    fn request_size(&self) -> RequestSize {
+        match self.request.rate_limit.load(Relaxed) {
+            0 => RequestSize::Regions(REGIONS_PER_REQUEST),
+            _ => RequestSize::Regions(1),
         }
-        let is_local = matches!(&self.request.storage.backend, Some(Backend::Local(_)));
-        // In the words of the system, which TiKV passes on.
-        let action = if is_local && trouble.what.contains("Permission denied") {
-            folders::ACTION
-        } else {
-            "fix the cause, and run the command again: it resumes the snapshot"
-        };
-        // A retry does not help there.
-        let code = if is_refusal(&trouble.what) {
-            Code::StorageDenied
-        } else {
-            Code::SnapshotNotTaken
-        };
-        Err(Failure::new(code, &trouble.what)
-            .at(self.storage.uri())
-            .effect("the snapshot is not finished; the files written so far are retained")
-            .action(action))
     }
 
-    /// What is left, cut at the regions, by the stores that lead them.
-    async fn pieces(&self, gaps: &[EncodedRange]) -> Result<BTreeMap<u64, Vec<Piece>>, Failure> {
-        // A new limit counts from the next request on, so that these are short while there is one.
-        let at_a_time = match self.request.rate_limit.load(Relaxed) {
-            0 => REGIONS_PER_REQUEST,
-            _ => 1,
-        };
-
-        // What PD does not know at present is left for the next round.
-        let mut pieces = Pieces::new(at_a_time);
-        let mut listing = RegionListing::new(gaps.to_vec());
-        while let Some(page) = listing.next_page(&self.cluster.pd).await? {
-            page.regions.iter().try_for_each(refuse_raw_bounds)?;
-            for (region, range) in page.parts() {
-                pieces.add(region.leader.map(|leader| leader.store_id), range);
-            }
-        }
-        Ok(pieces.into_stores())
-    }
-
-    /// Asks one store for its pieces, until it fails.
-    async fn ask(
+    async fn run_pass(
         &self,
-        store: u64,
-        pieces: Vec<Piece>,
-        answers: &tokio::sync::Mutex<Answers>,
+        visit: &mut BackupVisit,
+        answers: &mut Answers,
     ) -> Result<(), Failure> {
-        let channel = match self.stores.of(store).await {
-            Ok(channel) => channel,
-            Err(error) => {
-                self.trouble.lock().what = error.to_string();
-                return Ok(());
-            }
-        };
-        let asked = pieces.into_iter().map(|piece| {
-            let client = BackupClient::new(channel.clone());
-            self.ask_for(store, client, piece.range, answers)
-        });
-        let mut asked = futures::stream::iter(asked).buffer_unordered(REQUESTS_PER_STORE);
-        while let Some(ended) = asked.next().await {
-            if let Err(trouble) = ended? {
-                self.stores.forget(store);
-                self.trouble.lock().what = format!("store {store}: {trouble}");
-                break;
-            }
-        }
-        Ok(())
-    }
-
-    /// Asks a store for one piece. The inner error is why the store cannot be asked any more.
-    async fn ask_for(
-        &self,
-        store: u64,
-        mut client: BackupClient<Channel>,
-        piece: EncodedRange,
-        answers: &tokio::sync::Mutex<Answers>,
-    ) -> Result<Result<(), String>, Failure> {
-        let Some((start_key, end_key)) = piece.user_keys() else {
-            return Ok(Ok(()));
-        };
-        let request = BackupRequest {
+        let mut template = BackupRequest {
             cluster_id: self.cluster.pd.cluster_id(),
-            start_key,
-            end_key,
             end_version: self.ts.get(),
-            // A store limits each request by itself.
-            rate_limit: self
-                .request
-                .rate_limit
-                .load(Relaxed)
-                .div_ceil(REQUESTS_PER_STORE as u64),
             concurrency: 1,
             storage_backend: Some(with_write_checksums(self.request.storage.clone())),
             compression_type: CompressionType::Zstd as i32,
             cipher_info: self.key.map(DataKey::info),
             ..BackupRequest::default()
         };
-        let late = || Ok(Err(format!("no response for {} s", SILENCE.as_secs())));
-        let mut stream = match timeout(SILENCE, client.backup(request)).await {
-            Ok(Ok(answer)) => answer.into_inner(),
-            Ok(Err(status)) => return Ok(Err(describe(&status))),
-            Err(_) => return late(),
-        };
+        let (mut locked, mut failure) = (Vec::new(), None);
         loop {
-            match timeout(SILENCE, stream.message()).await {
-                Ok(Ok(Some(answer))) => self.take(store, &piece, answer, answers).await?,
-                Ok(Ok(None)) => return Ok(Ok(())),
-                Ok(Err(status)) => return Ok(Err(describe(&status))),
-                Err(_) => return late(),
+            // A store limits each request by itself.
+            let rate_limit = self.request.rate_limit.load(Relaxed);
+            template.rate_limit = rate_limit.div_ceil(REQUESTS_PER_STORE as u64);
+            match visit.next_reply(&template).await {
+                Some(BackupReply::Done(range, files)) => self.add(answers, range, files).await?,
+                Some(BackupReply::Locked(key)) => locked.push(key),
+                Some(BackupReply::Failed(reason)) => failure = Some(reason),
+                None => break,
             }
+        }
+
+        if let Err(error) = self.resolve(locked).await {
+            tracing::info!(%error, "locks are not resolved yet");
+        }
+        answers.keeper.flush(&self.storage).await?;
+        answers.failed_passes += u32::from(failure.is_some());
+        match failure {
+            Some(reason) if answers.failed_passes >= FAILURES => Err(self.unfinished(&reason)),
+            _ => Ok(()),
         }
     }
 
-    async fn take(
+    async fn add(
         &self,
-        store: u64,
-        piece: &EncodedRange,
-        answer: BackupResponse,
-        answers: &tokio::sync::Mutex<Answers>,
+        answers: &mut Answers,
+        range: EncodedRange,
+        files: Vec<File>,
     ) -> Result<(), Failure> {
-        if let Some(error) = answer.error {
-            let mut trouble = self.trouble.lock();
-            match error.detail {
-                Some(Detail::KvError(error)) if error.locked.is_some() => {
-                    trouble.what = format!("a transaction holds a lock: {:?}", error.locked);
-                    let key = error.locked.map(|lock| Bytes::copy_from_slice(&lock.key));
-                    trouble.locked.extend(key);
-                }
-                Some(Detail::RegionError(error)) => {
-                    trouble.what = format!("store {store}: {}", error.message)
-                }
-                _ => {
-                    trouble.what = format!("store {store}: {}", error.msg);
-                    trouble.has_failed = true;
-                }
-            }
-            return Ok(());
-        }
-        let bytes: u64 = answer.files.iter().map(|file| file.size).sum();
-        let range = EncodedRange::of_user_keys(&[(answer.start_key, answer.end_key)]);
-        let Some(range) = range.first().and_then(|range| range.intersect(piece)) else {
-            return Ok(());
-        };
-        let mut answers = answers.lock().await;
-        if answers.answered.add(range.clone(), answer.files.clone()) {
-            answers.keeper.add(&range, &answer.files);
-            self.trouble.lock().failures = 0;
+        let bytes: u64 = files.iter().map(|file| file.size).sum();
+        if answers.answered.add(range.clone(), files.clone()) {
+            answers.keeper.add(&range, &files);
+            answers.failed_passes = 0;
             self.progress.done.fetch_add(1, Relaxed);
             self.progress.bytes.fetch_add(bytes, Relaxed);
         }
-        if answers.kept_at.elapsed() > KEEP {
+        if answers.stored_at.elapsed() > KEEP {
             answers.keeper.flush(&self.storage).await?;
-            answers.kept_at = Instant::now();
+            answers.stored_at = Instant::now();
         }
         Ok(())
     }
 
+    fn unfinished(&self, reason: &str) -> Failure {
+        let is_local = matches!(&self.request.storage.backend, Some(Backend::Local(_)));
+        // In the words of the system, which TiKV passes on.
+        let action = if is_local && reason.contains("Permission denied") {
+            folders::ACTION
+        } else {
+            "fix the cause, and run the command again: it resumes the snapshot"
+        };
+        // A retry does not help there.
+        let code = if is_refusal(reason) {
+            Code::StorageDenied
+        } else {
+            Code::SnapshotNotTaken
+        };
+        Failure::new(code, reason)
+            .at(self.storage.uri())
+            .effect("the snapshot is not finished; the files written so far are retained")
+            .action(action)
+    }
+
     /// Resolves the locks of dead clients in the regions of the reported locks. Those of running clients end by themselves.
-    async fn resolve(&self) -> Result<(), KvError> {
-        let keys = std::mem::take(&mut self.trouble.lock().locked);
+    async fn resolve(&self, keys: Vec<Bytes>) -> Result<(), KvError> {
         let mut listing = RegionListing::new(keys.into_iter().map(range_of_key));
         let mut ranges = Vec::new();
         while let Some(page) = listing.next_page(&self.cluster.pd).await? {
@@ -702,21 +614,15 @@ fn is_refusal(text: &str) -> bool {
 }
 
 /// TiKV decodes the bounds of a region for a snapshot, and ends if they are those of RawKV keys.
-fn refuse_raw_bounds(region: &Region) -> Result<(), Failure> {
-    let is_raw = |bound: &Bytes| {
-        !bound.is_empty() && EncodedKey::from_encoded(bound.clone()).decode().is_err()
-    };
-    if !is_raw(&region.meta.start_key) && !is_raw(&region.meta.end_key) {
-        return Ok(());
-    }
+fn raw_bounds(region: &Region) -> Failure {
     let what = "a region begins or ends at a RawKV key: a snapshot of it would crash TiKV";
     let place = format!(
         "region {}, {}",
         region.meta.id,
         ranges::show_encoded(&region.range())
     );
-    Err(Failure::new(Code::SnapshotNotTaken, what)
+    Failure::new(Code::SnapshotNotTaken, what)
         .at(place)
         .effect("no request was sent to the stores; they are unchanged")
-        .action("specify ranges that exclude the RawKV data"))
+        .action("specify ranges that exclude the RawKV data")
 }
