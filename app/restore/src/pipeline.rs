@@ -89,6 +89,8 @@ pub struct Options {
     pub versions: Versions,
     /// How the target is compared with the archive.
     pub verification: Method,
+    /// The caller has checked the target, so only the ledger repeats that, before the first write.
+    pub was_found_empty: bool,
 }
 
 impl Default for Options {
@@ -102,6 +104,7 @@ impl Default for Options {
             keep_counters: false,
             versions: Versions::Newest,
             verification: Method::default(),
+            was_found_empty: false,
         }
     }
 }
@@ -429,8 +432,8 @@ async fn check_target(
         Some(begun) => begun.refuse_other(cluster, identity).await.err(),
         None => None,
     };
-    let may_hold_data = is_resumed || other.is_some();
-    let checked = checks::target(cluster, &identity.subject, &ranges, may_hold_data).await;
+    let skips_search = is_resumed || other.is_some() || options.was_found_empty;
+    let checked = checks::target(cluster, &identity.subject, &ranges, skips_search).await;
     match (checked, other) {
         (Err(running), Some(other)) if running.code == Code::ImportRunning => {
             let what = format!("{}; {} ({})", running.what, other.what, other.place);

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use pitr_cluster::kv::BACKUP_AGE;
 use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
 use pitr_foundation::ranges::RawRange;
@@ -37,19 +38,41 @@ pub(crate) fn search_interval(state: &State) -> Duration {
     }
 }
 
-/// The periodic check of a follower. Steps and promotions do not rely on it: they search by themselves.
-pub(crate) async fn check_if_due(seat: &Seat<'_>) -> Result<(), Failure> {
+/// The check that a follower repeats after each `pause`. Steps and promotions do not rely on it: they search by themselves.
+pub(crate) async fn check_if_due(seat: &Seat<'_>, pause: Duration) -> Result<(), Failure> {
+    let before = seat.state();
+    let counters = check_counters(seat).await;
+    let (state, now) = (seat.state(), seat.cluster.now().await?);
+    if is_search_due(&before, &state, now) {
+        let age = periodic_age(&before, &state, pause);
+        search(seat, &[RawRange::default()], age).await?;
+    }
+    counters
+}
+
+/// How long ago the window of a periodic search ends. A recent end makes each store log a warning, which is accepted if the counters
+/// suggest a client, or if the user has asked for frequent checks.
+fn periodic_age(before: &State, state: &State, pause: Duration) -> Duration {
+    if state.client_writes == before.client_writes && pause >= BACKUP_AGE {
+        BACKUP_AGE
+    } else {
+        Duration::ZERO
+    }
+}
+
+/// The first check of a promotion, which only selects its steps. A slow search is left to the last check, which covers the same
+/// window and refuses the promotion.
+pub(crate) async fn check_before_steps(seat: &Seat<'_>) -> Result<(), Failure> {
     let before = seat.state();
     if search_interval(&before).is_zero() {
         return check(seat).await;
     }
 
-    let counters = check_counters(seat).await;
-    let now = seat.cluster.now().await?;
-    if is_search_due(&before, &seat.state(), now) {
+    check_counters(seat).await?;
+    if seat.state().client_writes != before.client_writes {
         check_versions(seat, &[RawRange::default()]).await?;
     }
-    counters
+    Ok(())
 }
 
 /// The counters reveal most clients early, but stores publish them late, so they cannot replace the search.
@@ -67,19 +90,30 @@ pub(crate) async fn check(seat: &Seat<'_>) -> Result<(), Failure> {
 
 /// Advances `checked_until` to the present, or records a client.
 pub(crate) async fn check_versions(seat: &Seat<'_>, keys: &[RawRange]) -> Result<(), Failure> {
+    search(seat, keys, Duration::ZERO).await
+}
+
+/// [`check_versions`] up to a time of this age.
+async fn search(seat: &Seat<'_>, keys: &[RawRange], age: Duration) -> Result<(), Failure> {
     let (cluster, data) = (seat.cluster, seat.state().data);
     if data.doubt(Cause::Client).is_some() {
         return Ok(());
     }
     let mut after = data.checked_until;
     loop {
-        let now = cluster.now().await?;
+        let mut until = cluster.now().await?;
+        if !age.is_zero() {
+            until = until.earlier(age.as_millis() as u64);
+            if until <= after {
+                return Ok(());
+            }
+        }
         let began = Instant::now();
-        let Some(change) = cluster.find_change(keys, after, now).await? else {
+        let Some(change) = cluster.find_change(keys, after, until).await? else {
             let check_ms = began.elapsed().as_millis() as u64;
             return seat
                 .update(|state| {
-                    state.data.checked_until = state.data.checked_until.max(now);
+                    state.data.checked_until = state.data.checked_until.max(until);
                     state.check_ms = check_ms;
                 })
                 .await;
@@ -89,7 +123,7 @@ pub(crate) async fn check_versions(seat: &Seat<'_>, keys: &[RawRange]) -> Result
         if stored <= after {
             let reason = format!(
                 "a client has written to the standby: {}",
-                describe(&change, after, now)
+                describe(&change, after, until)
             );
             return seat.add_doubt(Cause::Client, reason, Ts::ZERO).await;
         }
@@ -251,6 +285,16 @@ mod tests {
         let mut written = with_search(20_000);
         written.client_writes.insert(1, (0, 1));
         assert!(is_search_due(&with_search(20_000), &written, Ts::ZERO));
+    }
+
+    #[test]
+    fn a_periodic_search_reaches_the_present_if_a_counter_changes_or_the_pause_is_short() {
+        let (idle, mut written) = (State::default(), State::default());
+        written.client_writes.insert(1, (0, 1));
+
+        assert_eq!(periodic_age(&idle, &idle, BACKUP_AGE), BACKUP_AGE);
+        assert_eq!(periodic_age(&idle, &written, BACKUP_AGE), Duration::ZERO);
+        assert_eq!(periodic_age(&idle, &idle, BACKUP_AGE / 2), Duration::ZERO);
     }
 
     #[test]

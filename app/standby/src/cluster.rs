@@ -207,6 +207,8 @@ pub struct LoadOptions {
     pub snapshot_access: Option<StoreAccess>,
     /// Follow although the archive has data of TiDB.
     pub accept_tidb: bool,
+    /// Set by the follower if it has not written anything since it found the cluster empty.
+    pub is_first_attempt: bool,
 }
 
 /// The result of [`Lease::load`].

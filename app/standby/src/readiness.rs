@@ -21,12 +21,15 @@ pub(crate) struct Freshness {
     pub max_age: Duration,
     /// A new one may take this long.
     pub timeout: Duration,
+    /// Whether a complete check follows before anything depends on the result.
+    pub is_preliminary: bool,
 }
 
 impl Freshness {
     pub const NOW: Freshness = Freshness {
         max_age: Duration::ZERO,
         timeout: Duration::MAX,
+        is_preliminary: false,
     };
 }
 
@@ -76,7 +79,14 @@ pub(crate) async fn check(seat: &Seat<'_>, freshness: Freshness) -> Result<Readi
                     "its stores do not respond in time",
                 ))
             };
-            if let Err(mut failure) = timeout(freshness.timeout, clients::check(seat))
+            let checking = async {
+                if freshness.is_preliminary {
+                    clients::check_before_steps(seat).await
+                } else {
+                    clients::check(seat).await
+                }
+            };
+            if let Err(mut failure) = timeout(freshness.timeout, checking)
                 .await
                 .unwrap_or_else(timed_out)
             {

@@ -19,7 +19,7 @@ use crate::state::{Role, State, StepKind};
 pub const MAX_LAG: Duration = Duration::from_secs(600);
 /// What a promotion takes besides its steps and its checks for clients.
 const PROMOTION_OVERHEAD: Duration = Duration::from_secs(2);
-/// A promotion checks for clients before its steps, and again before its commit.
+/// A promotion checks for clients before its commit, and may have to before its steps.
 const PROMOTION_CHECKS: u32 = 2;
 /// By how much a follower's check for clients may be late before monitoring runs one.
 const MONITORING_SLACK: Duration = Duration::from_secs(90);
@@ -38,6 +38,7 @@ fn monitoring(state: &State, has_follower: bool) -> Freshness {
     Freshness {
         max_age,
         timeout: MONITORING_TIMEOUT,
+        is_preliminary: false,
     }
 }
 

@@ -69,7 +69,7 @@ impl Upkeep<'_> {
         };
         tokio::select! {
             biased;
-            never = repeat("cannot check for clients", short, || clients::check_if_due(self.seat)) => never,
+            never = repeat("cannot check for clients", short, || clients::check_if_due(self.seat, short)) => never,
             never = repeat("cannot raise the GC safepoint", LONG_PAUSE.min(options.gc_life_time / 2), || self.collect_garbage(&previous)) => never,
             never = repeat("cannot compare the standby with the archive", short, || Box::pin(self.compare_if_due())) => never,
             never = pinning => never,

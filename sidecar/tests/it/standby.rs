@@ -650,6 +650,29 @@ fn the_writes_of_a_client_are_discarded_only_on_request() {
 }
 
 #[test]
+fn a_slow_search_runs_only_before_the_commit_and_still_finds_a_client() {
+    let sites = Sites::start();
+    let follower = sites.follow(&[]);
+    sites.wait_for(sites.write(2));
+    drop(follower);
+    let keys = Keys::of(&sites.standby);
+    let mut state: Value =
+        serde_json::from_slice(&keys.get(pitr_standby::state::KEY).unwrap()).unwrap();
+    state["check_ms"] = json!(60_000);
+    keys.put(
+        pitr_standby::state::KEY.to_owned(),
+        state.to_string().into_bytes(),
+    );
+
+    // No counter shows this write. A search before the steps would have discarded it at once.
+    sites.plant("b-old", Client::of(&sites.standby).now());
+    sites
+        .promote(&["--at", "latest"])
+        .fails_with(11, &["a client has written", "stop all clients"]);
+    sites.assert_promoted(&["--at", "latest"]);
+}
+
+#[test]
 fn a_planned_switch_refuses_a_range_delete_that_no_coordinator_has_recorded() {
     let sites = Sites::start();
     let follower = sites.follow(&[]);

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use super::{Executor, finish_pass, position_of};
 use crate::cluster::Loaded;
 use crate::state::{Cause, Step, StepKind};
-use crate::{Standby, plan};
+use crate::{LoadOptions, Standby, plan};
 
 impl Executor<'_> {
     pub(super) async fn load(
@@ -20,7 +20,11 @@ impl Executor<'_> {
         first: &CheckedState,
     ) -> Result<(), Failure> {
         let (at, began) = (first.restored, Instant::now());
-        if self.seat.state().data.step().is_none() && !self.load.accept_tidb && !first.is_empty() {
+        let options = LoadOptions {
+            is_first_attempt: self.seat.state().data.step().is_none(),
+            ..self.load.clone()
+        };
+        if options.is_first_attempt && !self.load.accept_tidb && !first.is_empty() {
             refuse_tidb(self.standby, timeline, at).await?;
         }
         let step = Step {
@@ -34,7 +38,7 @@ impl Executor<'_> {
         writer.begin().await?;
         let loaded = match writer
             .lease
-            .load(timeline, at, &self.standby.temp_dir, &self.load)
+            .load(timeline, at, &self.standby.temp_dir, &options)
             .await
         {
             // For example, the restore was complete when the follower was killed.

@@ -24,9 +24,12 @@ impl Promoter<'_> {
     /// Brings the standby to the point in time, and returns the promotion to commit.
     pub(super) async fn decide(&mut self) -> Result<Promotion, Failure> {
         let (options, request) = (self.options, self.store_request().await?);
-        readiness::check(self.seat, Freshness::NOW)
-            .await?
-            .require()?;
+        let freshness = Freshness {
+            // A dry run does not repeat the check.
+            is_preliminary: !options.dry_run,
+            ..Freshness::NOW
+        };
+        readiness::check(self.seat, freshness).await?.require()?;
         let mut idle_since = None;
         match (&options.source, &options.origin) {
             (None, _) => self.stay().await?,

@@ -44,6 +44,7 @@ pub(super) async fn restore(
             snapshot_access: options.snapshot_access.clone(),
             // They follow the source until the promotion.
             keep_counters: true,
+            was_found_empty: options.is_first_attempt,
             ..Options::default()
         },
         stop: std::future::pending().boxed().shared(),

@@ -80,6 +80,7 @@ pub(super) async fn run(args: Args) -> Outcome {
         let load = LoadOptions {
             snapshot_access,
             accept_tidb: args.accept_tidb,
+            ..LoadOptions::default()
         };
         Ok::<_, Failure>((source, standby, load))
     };
