@@ -98,6 +98,7 @@ impl Rig {
             endpoints: watch::channel(Arc::new(vec![endpoint])).1,
             status: watch::channel(Default::default()).0,
             needs: Default::default(),
+            loads: Arc::default(),
             doubt: mpsc::channel(1).0,
         });
 
