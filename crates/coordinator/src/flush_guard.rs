@@ -52,6 +52,8 @@ pub(crate) enum Verdict {
     Pipelined,
     /// It does not count, because this store has to [load the task again](crate::task_loads), or has just done so.
     Reloading(u64),
+    /// It is not later than a pause of this store, which [may report progress that it has discarded](crate::task_loads).
+    BeforePause(u64),
 }
 
 #[derive(Debug, Default)]

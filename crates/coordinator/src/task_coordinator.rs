@@ -482,6 +482,12 @@ impl TaskCoordinator {
                     "the progress of store {store} counts only after it has reloaded the task and flushed twice"
                 )
             }
+            // The reports remain: later ones replace them, and a lock that holds them back has to be searched for.
+            Some(Verdict::BeforePause(store)) => {
+                format!(
+                    "store {store} has discarded its unflushed changes at a pause, so only progress beyond that pause counts"
+                )
+            }
             None => self.page.trouble.clone(),
         };
         Err(RaiseError::Held(reason))

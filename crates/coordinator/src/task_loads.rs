@@ -9,7 +9,8 @@
 //! | stop and start | It writes to the storage of the previous task. |
 //!
 //! A pause always unloads the task, and can be repeated. A resume after it reads the task from PD, and scans from the checkpoint.
-//! Source: tikv/tikv `components/backup-stream/src/{endpoint,router,subscription_manager}.rs`.
+//! A pause discards the unflushed changes, but not their resolved times, which the next flush reports even if its scan has not finished.
+//! Source: tikv/tikv `components/backup-stream/src/{checkpoint_manager,endpoint,router,subscription_manager}.rs`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -22,6 +23,8 @@ use crate::own_log::{PROCESS_START, label_value, labeled_count, sum_of};
 pub(crate) const EVENT_TIMEOUT: Duration = Duration::from_secs(15);
 /// The first flush after an event may have begun before it, or may report the progress from before it.
 const FLUSHES_AFTER_EVENT: u64 = 2;
+/// PD's clock advances in steps, and at a slightly different rate than ours.
+const CLOCK_MARGIN: Duration = Duration::from_secs(1);
 
 /// What the metrics of a TiKV show about loading a task. The counts are those since its start.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -110,6 +113,8 @@ struct Store {
     expects_unload: bool,
     /// The number of flushes at which its reports are true again.
     reliable_at: Option<u64>,
+    /// When it was first seen to have unloaded a task that it was logging. Its reports of later times are not affected by that.
+    unloaded_by: Option<Instant>,
 }
 
 impl Store {
@@ -154,6 +159,8 @@ impl Store {
         if was_unloaded && (self.is_incomplete || self.expects_unload) {
             (self.is_incomplete, self.expects_unload) = (false, false);
             self.reliable_at = Some(settled_at);
+        } else if was_unloaded && (last.is_loaded || loads > u64::from(load.is_loaded)) {
+            self.unloaded_by = Some(now);
         }
         (self.last, self.registered) = (load, registered);
     }
@@ -209,6 +216,14 @@ impl TaskLoads {
         for store in self.0.values_mut() {
             store.expects_unload |= store.last.is_loaded;
         }
+    }
+
+    /// A store that may have unloaded the task within `age` before `now`, so that reports of this age may be false.
+    pub fn paused_within(&self, age: Duration, now: Instant) -> Option<u64> {
+        let is_within = |at: Instant| now.saturating_duration_since(at) <= age + CLOCK_MARGIN;
+        let mut stores = self.0.iter();
+        let found = stores.find(|(_, store)| store.unloaded_by.is_some_and(is_within));
+        found.map(|(id, _)| *id)
     }
 
     /// Whether the store has to reload the task.
@@ -322,6 +337,24 @@ tikv_log_backup_task_status{task="t"} 0
     fn discarded_changes_void_the_reports_although_a_pause_has_followed() {
         let mut loads = after(&[load(false, [2, 1, 3, 6])]);
         assert!(loads.take_void_reports(7) && !loads.is_incomplete(7));
+    }
+
+    #[test]
+    fn after_an_ordinary_pause_only_later_progress_counts() {
+        let seconds = Duration::from_secs;
+        // The pause itself is seen, or only its count.
+        for is_resumed in [false, true] {
+            let (mut loads, seen) = (after(&[]), Instant::now());
+            let now = seen + seconds(200);
+            assert_eq!(loads.paused_within(seconds(900), now), None);
+
+            let first = load(is_resumed, [1 + u64::from(is_resumed), 1, 0, 5]);
+            loads.add(7, first, 1, seen);
+            loads.add(7, load(true, [2, 1, 0, 6]), 1, now);
+            assert_eq!(loads.paused_within(seconds(205), now), Some(7));
+            assert_eq!(loads.paused_within(seconds(190), now), None);
+            assert!(!loads.take_void_reports(7), "the first flush can count");
+        }
     }
 
     #[test]

@@ -22,6 +22,7 @@ use crate::leadership::Leadership;
 use crate::load_repair;
 use crate::own_log::{OwnLog, read_counters, read_metrics};
 use crate::pipelined::{LockScan, PipelineGuard, Writes, max_wait, scan_locks};
+use crate::policy::lag;
 use crate::seal_wait::SealWait;
 
 /// Pages of metrics that are read at a time. Each has megabytes.
@@ -280,7 +281,15 @@ impl Witness {
         }
 
         let stored = self.shared.tasks.global_checkpoint(&self.task.name).await?;
+        let asked = Instant::now();
         let now = self.shared.pd.tso().await?;
+        let reported_age = lag(now, reported);
+        let paused = self.shared.loads.lock().paused_within(reported_age, asked);
+        if let Some(store) = paused {
+            self.guard.forget_candidate();
+            return Ok(Some(Verdict::BeforePause(store)));
+        }
+
         let by_flushes = self.guard.judge(candidate, &readings, self.began.elapsed());
         let verdict = self.judge_loads(&readings).unwrap_or(by_flushes);
         if matches!(verdict, Verdict::Forget(_) | Verdict::Reloading(_)) && !self.is_scan_refused {

@@ -151,6 +151,31 @@ fn the_checkpoint_does_not_pass_changes_that_a_resume_without_a_pause_has_discar
 }
 
 #[test]
+fn progress_from_before_a_pause_does_not_count_after_the_resume() {
+    let (world, watch, _runtime) = start();
+    let (reached, discarded) = (world.global(), world.client.now());
+    change_log(&world, "pause");
+    change_log(&world, "resume");
+    wait_until("the store resumes", || watch.lock().resumes == 1);
+
+    // TiKV reports this if it flushes before its scan has finished.
+    world.tikv.flush(discarded, discarded);
+    wait_until("the progress is rejected", || {
+        world.tikv.report();
+        assert_eq!(world.global(), reached);
+        let status = world.daemon.page("/status.json");
+        status.contains("only progress beyond that pause counts")
+    });
+
+    wait_until("later progress counts", || {
+        let scanned = world.client.now();
+        world.tikv.flush(scanned, scanned);
+        world.global() > Some(discarded.get())
+    });
+    world.daemon.stop();
+}
+
+#[test]
 fn a_leased_pause_ends_by_itself_and_never_ends_another_one() {
     let (cluster, archive) = (Cluster::start(), Storage::new());
     cluster.log_start(&archive.url()).json();
