@@ -1,17 +1,22 @@
 //! Finds paths and their versions in the whole time that an archive covers.
 
-use glob::{MatchOptions, Pattern};
-use pitr_failure::{Code, Exit, Failure};
+mod pattern;
+
+use pitr_failure::{Exit, Failure};
 use pitr_format::Ts;
-use pitr_foundation::time::{self, Point};
+use pitr_foundation::time::Point;
 use pitr_operations::past::Options;
 use pitr_timeline::recovery_window::ArchiveFacts;
 use pitr_timeline::{LogSource, When};
+use pitr_volume::keys::{Kind, TRASH_INODE};
 use pitr_volume::path::VolumePath;
 
+pub use self::pattern::Pattern;
 use crate::diff::Differences;
-use crate::model::lifetimes::{Lifetime, Scope};
+use crate::model::lifetimes::Lifetime;
+use crate::model::lookup::{LastLink, notes_of};
 use crate::model::saves::Version;
+use crate::model::spelling::Speller;
 use crate::model::tree::Tree;
 
 /// The time that can be searched.
@@ -19,22 +24,30 @@ pub struct Archived {
     source: LogSource,
     /// The starts of the restorable periods of all keys. Most gaps between them do not concern one volume.
     starts: Vec<Ts>,
-    /// The point in time of the source.
+    is_behind_snapshot: bool,
+    /// The point in time of the source, or the end of the log if only a snapshot reaches further.
     pub end: Ts,
 }
 
 impl Archived {
     /// Reads no log.
     pub async fn read(source: &LogSource) -> Result<Self, Failure> {
-        let end = source
+        let choice = source
             .timeline
             .choice_for(&source.when, &source.keys, &source.policy)
-            .await?
-            .restored;
+            .await?;
         let periods = ArchiveFacts::read(&source.timeline)
             .await?
             .window()
             .stretches();
+        // A new snapshot is ahead of the log until the next flush, and the changes that led to it cannot be read yet.
+        let snapshot = choice.base.map(|base| base.ts);
+        let log_end = source.timeline.info().log_max.filter(|log_end| {
+            snapshot == Some(choice.restored)
+                && *log_end < choice.restored
+                && periods.iter().any(|(start, _)| start < log_end)
+        });
+        let end = log_end.unwrap_or(choice.restored);
         let starts = periods
             .into_iter()
             .map(|(start, _)| start)
@@ -46,7 +59,18 @@ impl Archived {
                 ..source.clone()
             },
             starts,
+            is_behind_snapshot: log_end.is_some(),
             end,
+        })
+    }
+
+    /// Returns a warning if the archive has a newer state than the search can reach.
+    pub fn unflushed(&self) -> Option<String> {
+        self.is_behind_snapshot.then(|| {
+            format!(
+                "the log ends at {}, before the newest snapshot: later changes are found only after its next flush",
+                pitr_foundation::time::line(self.end)
+            )
         })
     }
 
@@ -71,165 +95,166 @@ impl Archived {
     }
 }
 
-/// A shell pattern for the printed form of a path. Unless it begins with a slash, it may match the end of one.
-pub struct PathPattern {
-    pattern: Pattern,
-    options: MatchOptions,
+/// A period in which a matching path existed.
+pub struct Match {
+    /// The stored path, and the period.
+    pub lifetime: Lifetime,
+    /// The path as it is printed.
+    pub text: String,
+    /// The point in time at which to recover it; see [`Tree::last_complete`].
+    pub at: Option<Ts>,
 }
 
-impl PathPattern {
-    /// Fails if a bracket is not closed.
-    pub fn new(text: &str, ignores_case: bool) -> Result<Self, Failure> {
-        let anchored = format!(
-            "{}{}",
-            if text.starts_with('/') { "" } else { "/**/" },
-            text.trim_end_matches('/')
-        );
-        let pattern = Pattern::new(&if ignores_case {
-            anchored.to_lowercase()
-        } else {
-            anchored
-        })
-        .map_err(|error| {
-            Failure::new(
-                Code::BadArguments,
-                format!("`{text}` is not a valid pattern: {}", error.msg),
-            )
-            .action("write `[[]` for a bracket, and `[*]` for an asterisk")
-        })?;
-        Ok(PathPattern {
-            pattern,
-            options: MatchOptions {
-                case_sensitive: !ignores_case,
-                require_literal_separator: true,
-                require_literal_leading_dot: false,
-            },
-        })
-    }
-
-    fn matches(&self, path: &VolumePath) -> bool {
-        let text = path.to_string();
-        // The library folds only ASCII letters.
-        self.pattern.matches_with(
-            &if self.options.case_sensitive {
-                text
-            } else {
-                text.to_lowercase()
-            },
-            self.options,
-        )
-    }
+/// The versions of a typed path.
+pub struct History {
+    /// Newest first, each with its stored path.
+    pub versions: Vec<(VolumePath, Version)>,
+    /// Why those differ from the typed path.
+    pub notes: Vec<String>,
 }
 
 impl Differences {
     /// Passes the matches in each page of names, and the number of those names, to `visit`, until that returns false. A file that
-    /// replaces another one continues its lifetime.
+    /// replaces another one continues its lifetime. Returns notes on the folder of the pattern, which is looked up like any typed path.
     pub async fn find_paths(
         &self,
         volume: &str,
-        pattern: &PathPattern,
+        pattern: &Pattern,
         only_deleted: bool,
-        mut visit: impl FnMut(Vec<Lifetime>, usize) -> bool,
-    ) -> Result<(), Failure> {
+        visit: impl FnMut(Vec<Match>, usize) -> bool,
+    ) -> Result<Vec<String>, Failure> {
         let [from, to] = self.moments();
-        let last = Tree::new(self.data(), volume, to);
-        last.setting_for(to).await?;
-        let mut lifetimes = last.at(from).lifetimes(Scope::All, to);
-        while let Some(page) = lifetimes.next().await? {
-            let (names, mut matches) = (page.len(), Vec::<Lifetime>::new());
-            for found in page
-                .into_iter()
-                .filter(|found| pattern.matches(&found.path))
-            {
-                match matches.last_mut() {
-                    Some(earlier)
-                        if (&earlier.path, earlier.kind, earlier.until.next())
-                            == (&found.path, found.kind, found.from) =>
-                    {
-                        earlier.until = found.until
-                    }
-                    _ if only_deleted
-                        && (found.until == to || last.find(&found.path).await?.is_some()) => {}
-                    _ => matches.push(found),
-                }
+        let first = Tree::new(self.data(), volume, from);
+        first.at(to).setting_for(to).await?;
+        let mut finder = Finder {
+            last: first.at(to),
+            speller: first.speller(to),
+            end: to,
+            only_deleted,
+            visit,
+            is_stopped: false,
+        };
+        let root = Lifetime::of_root(from, to);
+        finder.scan(&root, |it| pattern.matches(&it.path)).await?;
+
+        let results = first.search(pattern.folder(), LastLink::Follow, to).await?;
+        let has_existed = results.found.iter().any(|it| !it.is_renamed);
+        let mut used = Vec::new();
+        for traced in &results.found {
+            let folder = &traced.lifetime;
+            let is_scanned = !finder.is_in_trash(&folder.path).await?;
+            if folder.kind != Kind::Folder || (is_scanned && folder.path == *pattern.folder()) {
+                continue;
             }
-            if !visit(matches, names) {
-                break;
+            // What a rename took along has its line under the typed path.
+            let omits_moved = traced.is_renamed && has_existed;
+            let is_wanted = |found: &Lifetime| {
+                let is_repeated = (omits_moved && found.until == folder.until)
+                    || (is_scanned && pattern.matches(&found.path));
+                !is_repeated && pattern.matches_below(&folder.path, &found.path)
+            };
+            if finder.scan(folder, is_wanted).await? {
+                used.push(traced);
             }
         }
-        Ok(())
+        let mut notes = notes_of(used);
+        if let Some(Failure { what, action, .. }) = &results.obstacle {
+            notes.push(format!("{what}; {action}"));
+        }
+        Ok(notes)
     }
 
-    /// Returns up to `limit` versions of a path, newest first. Fails if it has none.
+    /// Returns up to `limit` versions of a typed path. Fails if it has none.
     pub async fn versions(
         &self,
         volume: &str,
-        path: &VolumePath,
+        typed: &VolumePath,
         limit: usize,
-    ) -> Result<Vec<Version>, Failure> {
+    ) -> Result<History, Failure> {
         let [from, to] = self.moments();
         let tree = Tree::new(self.data(), volume, from);
-        let (mut lifetimes, mut files) = (tree.lifetimes(Scope::Exact(path), to), Vec::new());
-        while let Some(page) = lifetimes.next().await? {
-            files.extend(page);
-            files.drain(..files.len().saturating_sub(limit));
+        let mut files = tree.trace(typed, LastLink::Keep, to).await?;
+        // A folder has no versions that its other paths could add.
+        if files.iter().any(|it| !it.is_renamed) {
+            files.retain(|it| !it.is_renamed || it.lifetime.kind != Kind::Folder);
         }
-        if files.is_empty() {
-            return Err(self.never_existed(&tree, path).await?);
-        }
-        let mut versions = Vec::new();
-        while versions.len() < limit
-            && let Some(file) = files.pop()
-        {
-            versions.extend(tree.saves(&file).await?.into_iter().rev());
+        let (mut versions, mut used) = (Vec::new(), Vec::new());
+        for file in files.iter().rev() {
+            if versions.len() >= limit {
+                break;
+            }
+            let saves = tree.saves(&file.lifetime).await?.into_iter().rev();
+            versions.extend(saves.map(|version| (file.lifetime.path.clone(), version)));
+            used.push(file);
         }
         versions.truncate(limit);
-        Ok(versions)
-    }
-
-    pub(crate) async fn never_existed(
-        &self,
-        tree: &Tree<'_>,
-        path: &VolumePath,
-    ) -> Result<Failure, Failure> {
-        let [from, to] = self.moments();
-        let what = format!(
-            "{path} was not found in the volume {:?} between {} and {}",
-            tree.volume(),
-            time::line(from),
-            time::line(to)
-        );
-        Ok(Failure::new(Code::KeyNotInLog, what)
-            .effect("nothing was changed")
-            .action(tree.advice_for(path, to).await?))
+        Ok(History {
+            versions,
+            notes: notes_of(used),
+        })
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+struct Finder<'a, V> {
+    /// The volume at the end of the search.
+    last: Tree<'a>,
+    end: Ts,
+    speller: Speller<'a>,
+    only_deleted: bool,
+    visit: V,
+    is_stopped: bool,
+}
 
-    #[test]
-    fn a_pattern_matches_whole_names_at_the_end_of_a_path() {
-        let matches = |text, ignores_case| {
-            PathPattern::new(text, ignores_case)
-                .unwrap()
-                .matches(&VolumePath::parse("/a/Büro/plan.txt".as_bytes()))
+impl<V: FnMut(Vec<Match>, usize) -> bool> Finder<'_, V> {
+    /// Visits the wanted paths below a folder, and returns whether there were any.
+    async fn scan(
+        &mut self,
+        folder: &Lifetime,
+        is_wanted: impl Fn(&Lifetime) -> bool,
+    ) -> Result<bool, Failure> {
+        let (mut lifetimes, mut has_matches) = (self.last.lifetimes_below(folder), false);
+        while !self.is_stopped
+            && let Some(mut page) = lifetimes.next().await?
+        {
+            let (names, mut matches) = (page.len(), Vec::new());
+            page.dedup_by(|later, earlier| {
+                let continues = later.kind != Kind::Folder
+                    && (&earlier.path, earlier.kind, earlier.until.next())
+                        == (&later.path, later.kind, later.from);
+                if continues {
+                    earlier.until = later.until;
+                }
+                continues
+            });
+            page.retain(&is_wanted);
+            for lifetime in page {
+                matches.extend(self.describe(lifetime).await?);
+            }
+            has_matches |= !matches.is_empty();
+            self.is_stopped = !(self.visit)(matches, names);
+        }
+        Ok(has_matches)
+    }
+
+    async fn describe(&mut self, lifetime: Lifetime) -> Result<Option<Match>, Failure> {
+        let exists = lifetime.until == self.end;
+        if self.only_deleted && (exists || self.last.find(&lifetime.path).await?.is_some()) {
+            return Ok(None);
+        }
+        let at = if lifetime.kind == Kind::Folder && !exists {
+            self.last.last_complete(&lifetime).await?
+        } else {
+            Some(lifetime.until)
         };
-        for text in [
-            "plan.txt",
-            "*.txt",
-            "B?ro/*",
-            "/a/*/p*",
-            "/**/plan.[st]xt",
-            "a/**/plan.txt",
-        ] {
-            assert!(matches(text, false), "{text}");
-        }
-        for text in ["plan", "lan.txt", "/plan.txt", "/a/*.txt", "BÜRO/*"] {
-            assert!(!matches(text, false), "{text}");
-        }
-        assert!(matches("BÜRO/*", true));
-        assert!(PathPattern::new("[a", false).is_err());
+        let text = self.speller.text(&lifetime.path).await?;
+        Ok(Some(Match { lifetime, text, at }))
+    }
+
+    /// A scan of the root does not enter the trash.
+    async fn is_in_trash(&self, path: &VolumePath) -> Result<bool, Failure> {
+        let mut names = path.names();
+        names.truncate(1);
+        let top = self.last.find(&VolumePath::of_names(&names)).await?;
+        Ok(top.is_some_and(|top| top.inode == TRASH_INODE))
     }
 }

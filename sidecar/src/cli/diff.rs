@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use pitr_failure::{Exit, Failure};
+use pitr_failure::{Exit, Failure, advice, command};
 use pitr_foundation::time;
-use pitr_juicefs::deleted_folder;
+use pitr_juicefs::bursts::{self, Burst, Deletions, Removal};
 use pitr_juicefs::diff::{Change, Detail, Difference, Differences};
 use pitr_timeline::KeySelection;
 use pitr_volume::keys::{Attributes, Kind, Part};
@@ -14,8 +14,10 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::args::{OutputArgs, RangeArgs, optional_point, start_point};
+use super::diff_paths::VolumePaths;
 use super::output::Lines;
 use super::past_args::{PastArgs, volume_path};
+use super::volume_args::say_notes;
 use super::{Outcome, archive, output};
 
 const EXAMPLES: &str = "\
@@ -190,7 +192,7 @@ pub(super) struct DeletedFolder {
     was_renamed: bool,
     /// Number of files and folders that were deleted.
     deleted: u64,
-    /// Smaller deletions in the same period, oldest first; at most the 9 largest.
+    /// Other deletions in the same period, oldest first; at most the 9 that look most like an accident.
     other_candidates: Vec<Candidate>,
     #[serde(skip)]
     archive: String,
@@ -207,12 +209,12 @@ pub(super) struct Candidate {
     deleted: u64,
 }
 
-impl From<&deleted_folder::DeletedFolder> for Candidate {
-    fn from(found: &deleted_folder::DeletedFolder) -> Self {
+impl From<&(String, Burst)> for Candidate {
+    fn from((volume, burst): &(String, Burst)) -> Self {
         Candidate {
-            volume: found.volume.clone(),
-            complete_until: time::show(found.whole_until()),
-            deleted: found.names,
+            volume: volume.clone(),
+            complete_until: time::show(burst.before()),
+            deleted: burst.deleted_names(),
         }
     }
 }
@@ -294,16 +296,14 @@ async fn show(args: &Args, differences: &Differences, out: &mut Lines) -> Result
         (false, false) => Detail::Files,
     };
     let reading = async {
-        let (mut reader, mut files) = (differences.read(detail), Vec::new());
+        let (mut reader, mut files, mut paths) = (differences.read(detail), Vec::new(), None);
         while !output::is_refused()
             && let Some(found) = reader.next().await?
         {
-            for difference in found.into_iter().filter(|difference| {
-                args.path
-                    .as_ref()
-                    .is_none_or(|path| is_below(difference, path))
-            }) {
-                let line = Line::from(difference);
+            for difference in found {
+                let Some(line) = line_of(args, differences, &mut paths, difference).await? else {
+                    continue;
+                };
                 let (counts, change) = match &line {
                     Line::File(file) => (&mut total.files, file.change),
                     Line::Key(key) => (&mut total.keys, key.change),
@@ -327,18 +327,28 @@ async fn show(args: &Args, differences: &Differences, out: &mut Lines) -> Result
     out.print(&Line::Total(total))
 }
 
-fn is_below(difference: &Difference, folder: &VolumePath) -> bool {
-    let Difference::File(file) = difference else {
-        return false;
+/// Returns `None` for what `--path` excludes. `paths`: those of the volume of the previous file.
+async fn line_of<'a>(
+    args: &Args,
+    log: &'a Differences,
+    paths: &mut Option<VolumePaths<'a>>,
+    difference: Difference,
+) -> Result<Option<Line>, Failure> {
+    let Difference::File(file) = &difference else {
+        return Ok(args.path.is_none().then(|| difference.into()));
     };
-    let is_inside = |path: &VolumePath| path.names().starts_with(&folder.names());
-    // What is in a moved folder has no line of its own.
-    let is_moved_along =
-        |path: &VolumePath| file.moved_to.is_some() && folder.names().starts_with(&path.names());
-    file.moved_to
-        .iter()
-        .chain([&file.path])
-        .any(|path| is_inside(path) || is_moved_along(path))
+    let known = match paths.take().filter(|known| known.volume == file.volume) {
+        Some(known) => known,
+        None => VolumePaths::open(log, &file.volume, args.path.as_ref()).await?,
+    };
+    let Some(texts) = paths.insert(known).texts(file).await? else {
+        return Ok(None);
+    };
+    let mut line = Line::from(difference);
+    if let Line::File(file) = &mut line {
+        (file.path, file.moved_to) = texts;
+    }
+    Ok(Some(line))
 }
 
 fn print_sorted(files: &mut Vec<File>, out: &mut Lines) -> Result<(), Failure> {
@@ -357,22 +367,36 @@ async fn find_deleted(
         [volume] => Some(volume.as_str()),
         _ => None,
     };
-    let (found, others) = differences.find_deleted(path, volume).await?;
+    let Deletions {
+        found: (volume, found),
+        others,
+        without_deletions,
+        notes,
+    } = Box::pin(bursts::find_deletions(differences, path, volume)).await?;
+    say_notes(&notes);
+    if let Some(other) = without_deletions {
+        let from = time::line(other.first);
+        output::say(&output::advice(advice![
+            "warning: files were also harmed without being deleted: {other}, from {from}. ",
+            command!["volumes history", "--bursts", Archive],
+            " lists all bursts"
+        ]));
+    }
     if found.may_begin_before {
         output::say(
             "note: the deletion may have started earlier: search again with an earlier `--since`",
         );
     }
     Ok(Line::DeletedFolder(DeletedFolder {
-        complete_until: time::show(found.whole_until()),
-        first_deletion: time::show(found.first),
-        last_deletion: time::show(found.last),
-        is_left: found.is_left,
-        was_renamed: found.was_renamed,
-        deleted: found.names,
+        complete_until: time::show(found.before()),
+        first_deletion: time::show(found.losses[0]),
+        last_deletion: time::show(found.losses[1]),
+        is_left: found.removal.is_none(),
+        was_renamed: found.removal == Some(Removal::Renamed),
+        deleted: found.deleted_names(),
         other_candidates: others.iter().map(Candidate::from).collect(),
         archive: differences.data().plan().slices.uri.clone(),
-        volume: found.volume,
+        volume,
         path: path.to_string(),
     }))
 }
@@ -549,9 +573,10 @@ impl fmt::Display for DeletedFolder {
         if self.was_renamed {
             writeln!(f, "it was renamed or replaced at {first}")?;
         } else {
+            let verb = if self.deleted == 1 { "was" } else { "were" };
             writeln!(
                 f,
-                "{} of its files and folders were deleted from {first} to {last}",
+                "{} of its files and folders {verb} deleted from {first} to {last}",
                 self.deleted
             )?;
         }

@@ -15,6 +15,7 @@ mod config;
 mod defaults;
 mod diagnose;
 mod diff;
+mod diff_paths;
 #[cfg(test)]
 mod documents;
 mod estimate;
@@ -73,6 +74,7 @@ mod versions;
 mod view;
 mod volume_args;
 mod volumes;
+mod volumes_bursts;
 mod volumes_check;
 mod volumes_find;
 mod volumes_hide;

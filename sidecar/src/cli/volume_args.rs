@@ -84,6 +84,9 @@ impl Interval {
                 .iter()
                 .filter(|warning| !matches!(warning, Warning::Rounded(_))),
         );
+        if let Some(warning) = archived.unflushed() {
+            output::say(&format!("warning: {warning}"));
+        }
         if log.moments()[0] > from {
             output::say(&format!(
                 "warning: only the time since {} is searched, because changes are missing before it; `--until` selects an earlier period",
@@ -91,6 +94,13 @@ impl Interval {
             ));
         }
         Ok((name, log))
+    }
+}
+
+/// Prints the notes of a lookup: why the stored path differs from the typed one.
+pub(super) fn say_notes(notes: &[String]) {
+    for note in notes {
+        output::say(&format!("note: {note}"));
     }
 }
 

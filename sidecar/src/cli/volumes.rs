@@ -67,7 +67,7 @@ enum Verb {
     Ls(volumes_ls::Args),
     /// Find paths by a pattern, including deleted ones.
     Find(volumes_find::Args),
-    /// List the versions of a file.
+    /// List the versions of a file, or the bursts of destructive changes in a folder.
     History(volumes_history::Args),
     /// Copy a deleted folder or file from a point in time into a directory.
     Recover(volumes_recover::Args),

@@ -9,6 +9,9 @@ use pitr_foundation::storage_url::environment;
 use pitr_foundation::{juicefs, time};
 use pitr_juicefs::contents::check::{BucketOptions, CheckedFile, Contents, State};
 use pitr_juicefs::diff::Differences;
+use pitr_juicefs::model::lookup::LastLink;
+use pitr_juicefs::model::spelling::Speller;
+use pitr_juicefs::model::tree::Tree;
 use pitr_storage::cloud::Retention;
 use pitr_timeline::KeySelection;
 use pitr_volume::path::VolumePath;
@@ -18,6 +21,7 @@ use serde::Serialize;
 use super::args::{OutputArgs, point};
 use super::output::Lines;
 use super::past_args::{PastArgs, volume_path};
+use super::volume_args::say_notes;
 use super::{Outcome, output};
 
 const EXAMPLES: &str = "\
@@ -88,13 +92,24 @@ impl VolumeArgs {
         Ok(differences)
     }
 
-    /// Opens the files at and below a path, and their bucket.
+    /// Opens the files at and below a typed path, and their bucket.
     pub async fn contents<'a>(
         &self,
         log: &'a Differences,
         path: &VolumePath,
     ) -> Result<Contents<'a>, Failure> {
-        Contents::open(log, &self.name, path, &self.bucket.options()).await
+        let [at, end] = log.moments();
+        let tree = Tree::new(log.data(), &self.name, at);
+        tree.setting_for(at).await?;
+        let top = tree.resolve(path, LastLink::Follow, end).await?;
+        say_notes(&top.notes);
+        Contents::open(log, &self.name, &top.node.path, &self.bucket.options()).await
+    }
+
+    /// Prints the paths of those files.
+    pub fn speller<'a>(&self, log: &'a Differences) -> Speller<'a> {
+        let at = log.moments()[0];
+        Tree::new(log.data(), &self.name, at).speller(at)
     }
 }
 
@@ -166,7 +181,7 @@ pub async fn run(args: Args) -> Outcome {
     let (mut out, mut files) = (Lines::new(args.output.json), BTreeMap::new());
     let checking = async {
         let contents = args.volume.contents(&log, &args.path).await?;
-        let mut check = contents.check();
+        let (mut check, mut speller) = (contents.check(), args.volume.speller(&log));
         while !output::is_refused()
             && let Some(found) = check.next().await?
         {
@@ -179,7 +194,7 @@ pub async fn run(args: Args) -> Outcome {
                 amount.count += 1;
                 amount.bytes += bytes;
                 if state != ShownState::Intact {
-                    let path = path.to_string();
+                    let path = speller.text(&path).await?;
                     out.print(&Line::File(File { path, bytes, state }))?;
                 }
             }

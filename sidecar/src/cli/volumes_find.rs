@@ -4,15 +4,14 @@ use std::fmt;
 
 use pitr_failure::{Code, Exit, Failure};
 use pitr_foundation::time;
-use pitr_juicefs::model::lifetimes::Lifetime;
-use pitr_juicefs::search::PathPattern;
+use pitr_juicefs::search::{Match, Pattern};
 use pitr_operations::past::Access;
 use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::diff::FileType;
 use super::output::Lines;
-use super::volume_args::{ArchivedVolume, Interval, path_argument};
+use super::volume_args::{ArchivedVolume, Interval, path_argument, say_notes};
 use super::{Outcome, output, progress};
 
 const EXAMPLES: &str = "\
@@ -27,6 +26,7 @@ Each line ends with the arguments of `volumes recover`.";
 #[command(after_help = EXAMPLES)]
 pub struct Args {
     /// A name, the end of a path, or a path from the root. It may contain `*`, `?`, `[abc]`, and `**` for any number of folders.
+    /// These characters also match themselves.
     pattern: String,
     /// Do not distinguish upper and lower case.
     #[arg(short, long)]
@@ -53,30 +53,38 @@ pub(super) struct Line {
     until: time::Shown,
     /// Whether the period lasts to the end of the search.
     exists: bool,
+    /// The `--at` of `volumes recover`: `until`, but for a deleted folder the time before its contents were deleted. Null if that
+    /// folder had millions of changes.
+    at: Option<time::Shown>,
 }
 
 /// Runs the command.
 pub async fn run(args: Args) -> Outcome {
-    let pattern = PathPattern::new(&args.pattern, args.ignore_case)?;
+    let pattern = Pattern::new(&args.pattern, args.ignore_case);
     let (volume, log) = args.interval.open(&args.volume, Access::Scan).await?;
     let [from, to] = log.moments();
     let (bar, mut out) = (
         progress::counter("names searched"),
         Lines::new(args.volume.output.json),
     );
-    let line = |found: &Lifetime| Line {
-        path: found.path.to_string(),
-        file_type: found.kind.into(),
-        from: time::show(found.from),
-        until: time::show(found.until),
-        exists: found.until == to,
+    let line = |Match { lifetime, text, at }| Line {
+        path: text,
+        file_type: lifetime.kind.into(),
+        from: time::show(lifetime.from),
+        until: time::show(lifetime.until),
+        exists: lifetime.until == to,
+        at: at.map(time::show),
     };
     let mut printed = None;
-    let print = |matches: Vec<Lifetime>, names| {
+    let print = |matches: Vec<Match>, names| {
         bar.inc(names as u64);
         if !matches.is_empty() {
             bar.suspend(|| {
-                printed = Some(matches.iter().try_for_each(|found| out.print(&line(found))));
+                printed = Some(
+                    matches
+                        .into_iter()
+                        .try_for_each(|found| out.print(&line(found))),
+                );
                 out.flush();
             });
         }
@@ -87,7 +95,7 @@ pub async fn run(args: Args) -> Outcome {
         .while_read(log.find_paths(&volume, &pattern, args.deleted, print))
         .await;
     bar.finish_and_clear();
-    searched?;
+    say_notes(&searched?);
     let none = || {
         let what = format!(
             "no {}path matches between {} and {}",
@@ -115,9 +123,8 @@ impl fmt::Display for Line {
             self.from.to_second(),
             path_argument(&self.path, self.file_type)
         )?;
-        // A deleted folder was empty at its last point in time. Without a time, `recover` finds the one before its files were deleted.
-        if self.exists || self.file_type != FileType::Folder {
-            write!(f, " --at {}", self.until.tso)?;
+        if let Some(at) = &self.at {
+            write!(f, " --at {}", at.tso)?;
         }
         Ok(())
     }

@@ -1,37 +1,44 @@
-//! `volumes history`: the versions of a path.
+//! `volumes history`: the versions of a path, or the bursts of changes in a folder.
 
 use std::fmt;
 
-use pitr_failure::{Code, Exit, Failure};
+use pitr_failure::{Advice, Code, Exit, Failure, advice, command};
 use pitr_foundation::time;
 use pitr_juicefs::contents::check::Contents;
+use pitr_juicefs::model::tree::Tree;
+use pitr_juicefs::search::History;
 use pitr_operations::past::Access;
 use pitr_volume::keys::Kind;
 use pitr_volume::path::VolumePath;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::diff::FileType;
+use super::diff::{FileType, shell_word};
 use super::output::Lines;
 use super::past_args::volume_path;
-use super::volume_args::{ArchivedVolume, Interval, path_argument};
+use super::volume_args::{ArchivedVolume, Interval, path_argument, say_notes};
 use super::volumes_check::{BucketArgs, ShownState};
-use super::{Outcome, output};
+use super::{Outcome, output, volumes_bursts};
 
 const EXAMPLES: &str = "\
 Examples:
   tikv-pitr volumes history /notes/plan.txt -s s3://BUCKET/prod
+  tikv-pitr volumes history /photos --bursts --since -1d -s s3://BUCKET/prod
 
-Versions are listed newest first. Each line ends with the arguments of `volumes recover`.";
+Versions are listed newest first. Each line ends with the arguments of `volumes recover`.
+The line of a burst ends with the command that undoes it.";
 
 /// Arguments of `volumes history`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// Path of the file, from the root of the volume.
-    #[arg(value_parser = volume_path())]
+    /// Path of the file, from the root of the volume; with `--bursts`, usually of a folder.
+    #[arg(value_parser = volume_path(), default_value = "/")]
     path: VolumePath,
-    /// Print at most this many versions.
+    /// List the bursts in which files under the path were deleted, overwritten, truncated, renamed or had their permissions changed.
+    #[arg(long)]
+    bursts: bool,
+    /// Print at most this many versions or bursts.
     #[arg(long, value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     limit: u32,
     #[command(flatten)]
@@ -45,7 +52,7 @@ pub struct Args {
 /// A version. With `--json` there is one document per line.
 #[derive(Debug, Serialize, JsonSchema)]
 pub(super) struct Line {
-    /// Path in the volume. `\xNN` stands for one byte.
+    /// Path in the volume at that time. `\xNN` stands for one byte.
     path: String,
     /// Type of file.
     file_type: FileType,
@@ -64,10 +71,14 @@ pub(super) struct Line {
 /// Runs the command.
 pub async fn run(args: Args) -> Outcome {
     let (path, limit) = (&args.path, args.limit as usize);
+    if args.bursts {
+        return volumes_bursts::run(path, limit, &args.interval, &args.volume).await;
+    }
     if path.names().is_empty() {
         return Err(
-            Failure::new(Code::BadArguments, "the root of a volume has no versions")
-                .action("specify the path of a file"),
+            Failure::new(Code::BadArguments, "the root of a volume has no versions").action(
+                "specify the path of a file, or add `--bursts` to see what happened in the volume",
+            ),
         );
     }
     let (volume, log) = args.interval.open(&args.volume, Access::Lookups).await?;
@@ -75,17 +86,23 @@ pub async fn run(args: Args) -> Outcome {
         Some(args.bucket.options()),
         Lines::new(args.volume.output.json),
     );
-    let end = log.moments()[1];
+    let [start, end] = log.moments();
+    let tree = Tree::new(log.data(), &volume, start);
+    let mut speller = tree.speller(end);
     log.data()
         .while_read(async {
-            let versions = log.versions(&volume, path, limit + 1).await?;
-            if let Some(last) = versions.first().filter(|last| last.until < end) {
+            let History { versions, notes } = log.versions(&volume, path, limit + 1).await?;
+            say_notes(&notes);
+            // The file remains if only a symbolic link to it has changed.
+            if let Some((path, last)) = versions.first().filter(|(_, last)| last.until < end)
+                && tree.at(last.until.next()).find(path).await?.is_none()
+            {
                 output::say(&format!(
                     "{path} was deleted or renamed at {}",
                     time::show(last.until.next()).to_second()
                 ));
             }
-            for version in versions
+            for (path, version) in versions
                 .iter()
                 .take(limit)
                 .take_while(|_| !output::is_refused())
@@ -105,7 +122,7 @@ pub async fn run(args: Args) -> Outcome {
                     None
                 });
                 out.print(&Line {
-                    path: path.to_string(),
+                    path: speller.text(path).await?,
                     file_type: version.kind.into(),
                     saved: time::show(version.saved),
                     until: time::show(version.until),
@@ -120,9 +137,25 @@ pub async fn run(args: Args) -> Outcome {
                     "note: there are older versions; raise `--limit`, or specify `--until`",
                 );
             }
+            if versions.iter().any(|(_, it)| it.kind == Kind::Folder) {
+                output::say(&output::advice(bursts_hint(path, &volume)));
+            }
             Ok(Exit::Ok)
         })
         .await
+}
+
+fn bursts_hint(folder: &VolumePath, volume: &str) -> Advice {
+    let (folder, volume) = (shell_word(&folder.to_string()), shell_word(volume));
+    advice![
+        "note: ",
+        command![
+            "volumes history",
+            "{folder} --bursts --volume {volume}",
+            Archive
+        ],
+        " shows what happened to the files in this folder"
+    ]
 }
 
 impl fmt::Display for Line {

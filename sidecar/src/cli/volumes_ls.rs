@@ -1,38 +1,46 @@
 //! `volumes ls`: the names in a folder at a point in time.
 
+use std::ffi::OsString;
 use std::fmt;
+use std::os::unix::ffi::OsStrExt as _;
 
-use pitr_failure::{Exit, Failure};
-use pitr_foundation::time;
+use pitr_failure::{Code, Exit, Failure};
+use pitr_format::Ts;
+use pitr_foundation::time::{self, Point};
+use pitr_juicefs::diff::Differences;
+use pitr_juicefs::model::lookup::{LastLink, Resolved};
+use pitr_juicefs::model::spelling::Speller;
 use pitr_juicefs::model::tree::{Node, Tree};
 use pitr_operations::past::{Access, PastData};
 use pitr_restore_worker::restore::Versions;
-use pitr_volume::keys::Attributes;
-use pitr_volume::path::VolumePath;
+use pitr_timeline::{LogSource, When};
+use pitr_volume::keys::{Attributes, Kind};
+use pitr_volume::path::{self, VolumePath};
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::diff::FileType;
+use super::diff::{FileType, shell_word};
 use super::output::Lines;
-use super::past_args::volume_path;
-use super::volume_args::{ArchivedVolume, path_argument};
+use super::volume_args::{ArchivedVolume, path_argument, say_notes};
 use super::{Outcome, output};
 
 const EXAMPLES: &str = "\
 Examples:
-  tikv-pitr volumes ls /notes -l --at -1h -s s3://BUCKET/prod";
+  tikv-pitr volumes ls /notes -l --at -1h -s s3://BUCKET/prod
+  tikv-pitr volumes ls /.trash -s s3://BUCKET/prod";
 
 /// Arguments of `volumes ls`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// Path of the folder or file, from the root of the volume.
-    #[arg(value_parser = volume_path(), default_value = "/")]
-    path: VolumePath,
+    /// Path of the folder or file, from the root of the volume. With `--long`, a symbolic link to a folder is followed only if a slash
+    /// follows it.
+    #[arg(default_value = "/")]
+    path: OsString,
     /// Point in time: a date and time, `20:48`, `-10m`, Unix time, a TSO. Default: `latest`.
     #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
     at: Option<String>,
-    /// Also show the mode, owner, size and modification time.
+    /// Also show the type, mode, owner, size, modification time, and the target of a symbolic link.
     #[arg(short, long)]
     long: bool,
     #[command(flatten)]
@@ -48,6 +56,8 @@ pub(super) struct Line {
     file_type: FileType,
     /// Null without `--long`, and if the volume has lost them.
     attributes: Option<Details>,
+    /// The target of a symbolic link, with the escapes of `path`. Null without `--long`.
+    target: Option<String>,
 }
 
 /// The attributes of a file.
@@ -68,34 +78,78 @@ struct Details {
 /// Runs the command.
 pub async fn run(args: Args) -> Outcome {
     let (volume, source) = args.volume.source(args.at.as_deref()).await?;
-    let data = PastData::open(
-        source,
-        Versions::Newest,
-        args.volume.past.options().with_access(Access::Lookups),
-    )
-    .await?;
+    let options = args.volume.past.options().with_access(Access::Lookups);
+    let data = PastData::open(source.clone(), Versions::Newest, options.clone()).await?;
     output::warn_of(data.plan().warnings());
-    let (at, mut out) = (data.plan().restored, Lines::new(args.volume.output.json));
-    let tree = Tree::new(&data, &volume, at);
-    data.while_read(async {
-        tree.setting_for(at).await?;
-        let top = tree.require(&args.path).await?;
-        output::say(&format!("{volume}:{} at {}", args.path, time::line(at)));
-        let mut printed = Ok::<_, Failure>(());
-        let print = |nodes: Vec<Node>| {
-            printed = nodes
-                .iter()
-                .try_for_each(|node| out.print(&Line::of(node, args.long)));
-            printed.is_ok() && !output::is_refused()
-        };
-        tree.visit_folder(top, args.long, print).await?;
-        printed.map(|()| Exit::Ok)
-    })
-    .await
+    let at = data.plan().restored;
+    let missing = match data.while_read(list(&args, &data, &volume, [at, at])).await {
+        Err(failure) if failure.code == Code::KeyNotInLog && args.at.is_some() => failure,
+        listed => return listed,
+    };
+    drop(data);
+
+    // A folder may have got the path later. Only that needs the rest of the log.
+    let to_end = LogSource {
+        when: When {
+            point: None,
+            now: source.when.now,
+        },
+        ..source
+    };
+    let Ok(log) = Box::pin(Differences::open(to_end, &Point::Tso(at), options)).await else {
+        return Err(missing);
+    };
+    let listing = list(&args, log.data(), &volume, log.moments());
+    log.data().while_read(listing).await
+}
+
+/// Lists the path at `at`. Its folders may have got their paths up to `until`.
+async fn list(args: &Args, data: &PastData, volume: &str, [at, until]: [Ts; 2]) -> Outcome {
+    let tree = Tree::new(data, volume, at);
+    tree.setting_for(at).await?;
+    let Resolved { node: top, notes } = resolve(args, &tree, until).await?;
+    say_notes(&notes);
+    let (mut speller, mut out) = (tree.speller(at), Lines::new(args.volume.output.json));
+    let path = speller.text(&top.path).await?;
+    output::say(&format!("{volume}:{path} at {}", time::line(at)));
+    let mut print = async |nodes: Vec<Node>| {
+        for node in &nodes {
+            out.print(&Line::of(node, &tree, &mut speller, args.long).await?)?;
+        }
+        Ok::<_, Failure>(!output::is_refused())
+    };
+    if top.kind == Kind::Folder {
+        tree.visit_folder(&top, args.long, print).await?;
+    } else {
+        print(vec![top]).await?;
+    }
+    Ok(Exit::Ok)
+}
+
+/// Treats a link at the end of the path as `ls` does.
+async fn resolve(args: &Args, tree: &Tree<'_>, until: Ts) -> Result<Resolved, Failure> {
+    let typed = VolumePath::parse(args.path.as_bytes());
+    if args.path.as_bytes().ends_with(b"/") {
+        return tree.resolve(&typed, LastLink::Follow, until).await;
+    }
+    let own = tree.resolve(&typed, LastLink::Keep, until).await?;
+    if own.node.kind != Kind::Link || args.long {
+        return Ok(own);
+    }
+    match tree.resolve(&typed, LastLink::Follow, until).await {
+        Ok(target) if target.node.kind == Kind::Folder => Ok(target),
+        Err(failure) if failure.code != Code::KeyNotInLog => Err(failure),
+        _ => Ok(own),
+    }
 }
 
 impl Line {
-    fn of(node: &Node, is_long: bool) -> Self {
+    async fn of(
+        node: &Node,
+        tree: &Tree<'_>,
+        speller: &mut Speller<'_>,
+        is_long: bool,
+    ) -> Result<Self, Failure> {
         let details = |Attributes {
                            mode,
                            uid,
@@ -110,11 +164,17 @@ impl Line {
             bytes: length,
             modified: modified.seconds,
         };
-        Line {
-            path: node.path.to_string(),
+        let target = if is_long && node.kind == Kind::Link {
+            tree.link_target(node.inode).await?
+        } else {
+            None
+        };
+        Ok(Line {
+            path: speller.text(&node.path).await?,
             file_type: node.kind.into(),
             attributes: node.attributes.filter(|_| is_long).map(details),
-        }
+            target: target.as_deref().map(path::escape),
+        })
     }
 }
 
@@ -133,13 +193,23 @@ impl fmt::Display for Line {
                     .strftime("%F %T%:z")
                     .to_string()
             });
+            let file_type = match self.file_type {
+                FileType::File => "file",
+                FileType::Folder => "folder",
+                FileType::Link => "link",
+                FileType::Special => "special",
+            };
             write!(
                 f,
-                "{mode} {uid:>5} {gid:>5} {:>10}  {}  ",
+                "{file_type:<7} {mode} {uid:>5} {gid:>5} {:>10}  {}  ",
                 output::bytes(*bytes),
                 local.unwrap_or_else(|_| modified.to_string())
             )?;
         }
-        f.write_str(&path_argument(&self.path, self.file_type))
+        f.write_str(&path_argument(&self.path, self.file_type))?;
+        if let Some(target) = &self.target {
+            write!(f, " -> {}", shell_word(target))?;
+        }
+        Ok(())
     }
 }

@@ -2,6 +2,7 @@
 
 use pitr_failure::{Code, Exit, Failure};
 use pitr_format::Ts;
+use pitr_foundation::plural::counted;
 use pitr_foundation::time::Point;
 use pitr_juicefs::contents::check::State;
 use pitr_juicefs::contents::undelete::{Undeleted, adopt_from_recoveries, undelete};
@@ -89,7 +90,7 @@ pub async fn run(args: Args) -> Outcome {
     match report.lost.len() {
         0 => Ok(Exit::Ok),
         lost => {
-            let what = format!("the contents of {lost} files cannot be read");
+            let what = format!("the contents of {} cannot be read", counted(lost, "file"));
             Err(Failure::new(Code::ContentsMissing, what).at(report.bucket))
         }
     }
@@ -99,7 +100,7 @@ async fn show(args: &Args, log: &Differences, report: &mut Report) -> Outcome {
     let contents = args.volume.contents(log, &args.path).await?;
     report.bucket = contents.bucket().uri();
     adopt_from_recoveries(contents.bucket(), args.copy.as_deref()).await?;
-    let mut check = contents.check();
+    let (mut check, mut speller) = (contents.check(), args.volume.speller(log));
     let mut hidden = 0;
     // What cannot come back is known before anything is changed.
     while let Some(files) = check.next().await? {
@@ -107,12 +108,12 @@ async fn show(args: &Args, log: &Differences, report: &mut Report) -> Outcome {
             match file.state {
                 State::Archived | State::Replaced | State::Lost => {
                     hidden += u64::from(file.state == State::Archived && !file.hidden.is_empty());
+                    let path = speller.text(&file.path).await?;
                     output::say(&format!(
-                        "{}: {}",
-                        ShownState::from(file.state).as_str(),
-                        file.path
+                        "{}: {path}",
+                        ShownState::from(file.state).as_str()
                     ));
-                    report.lost.push(file.path.to_string());
+                    report.lost.push(path);
                 }
                 State::Hidden => hidden += 1,
                 State::Intact | State::Endangered => report.intact += 1,
@@ -126,8 +127,10 @@ async fn show(args: &Args, log: &Differences, report: &mut Report) -> Outcome {
                 Err(Failure::new(Code::KeyNotInLog, what).effect("nothing was changed"))
             }
             (0, lost) => {
-                let what =
-                    format!("nothing can be recovered: the contents of all {lost} files are gone");
+                let what = format!(
+                    "nothing can be recovered: the contents of {} are gone",
+                    counted(lost, "file")
+                );
                 Err(Failure::new(Code::ContentsMissing, what)
                     .at(&report.bucket)
                     .effect("nothing was changed"))
@@ -177,9 +180,14 @@ fn text(report: &Report) -> String {
         ..
     } = report;
     let mut text = match objects {
-        0 => format!("nothing is hidden in {bucket}; the contents of {intact} files are intact"),
+        0 => format!(
+            "nothing is hidden in {bucket}; the contents of {} are intact",
+            counted(intact, "file")
+        ),
         _ => format!(
-            "the contents of {files} files can be read again ({objects} objects in {bucket})"
+            "the contents of {} can be read again ({} in {bucket})",
+            counted(files, "file"),
+            counted(objects, "object")
         ),
     };
     if let Some(copy) = copy {

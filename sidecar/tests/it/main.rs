@@ -99,6 +99,7 @@ mod times;
 mod tls;
 mod troubles;
 mod truncations;
+mod typed_paths;
 mod unlogged_changes;
 mod unmounted;
 mod unread_log;

@@ -406,6 +406,11 @@ impl Client {
         self.runtime.block_on(self.transaction(&writes));
     }
 
+    /// Puts (`Some`) or deletes (`None`) keys of one region in one transaction.
+    pub fn write_together(&self, writes: &[(&[u8], Option<&[u8]>)]) {
+        self.runtime.block_on(self.transaction(writes));
+    }
+
     async fn one(&self, key: &[u8], value: Option<&[u8]>) {
         self.transaction(&[(key, value)]).await;
     }

@@ -119,7 +119,9 @@ class RandomTrees(unittest.TestCase):
         """A version has one content throughout. Any other state is a part of a save: the same file grows into the next version."""
         states = collections.Counter(path for path, _ in sorted({(path, entry.contents) for tree in self.trees for path, entry in tree.items()}))
         for path, _ in states.most_common(4):
-            versions = self.volume.lines("volumes", "history", path.replace(b"\\", rb"\x5C"))[::-1]
+            lines = self.volume.lines("volumes", "history", path.replace(b"\\", rb"\x5C"))
+            # The others are those under other paths of its folders.
+            versions = [line for line in reversed(lines) if path_of(line["path"]) == path]
             contents: dict[int, Any] = {}
             inodes: dict[int, int] = {}
             for time, tree in zip(self.times, self.trees, strict=True):

@@ -4,26 +4,35 @@
 //! |---|---|
 //! | [`volumes`] | the volumes among some keys |
 //! | [`tree`] | files and folders at a point in time, from the root down |
+//! | [`forest`] | several files and folders, each at its own point in time |
 //! | [`names`] | the paths of an inode, from the inode up |
 //! | [`objects`] | the objects that hold the contents of files |
-//! | [`events`] | what happened below a path between two points in time |
 //! | [`lifetimes`] | when each path existed |
+//! | [`lookup`] | the stored path for a typed one |
+//! | [`spelling`] | names that differ only in their Unicode form |
 //! | [`saves`] | the versions of a file |
 
-pub mod events;
+pub mod forest;
 pub mod lifetimes;
+pub mod lookup;
+pub(crate) mod mounts;
 mod name_index;
 pub mod names;
 pub mod objects;
+mod renames;
 pub mod saves;
+pub mod spelling;
 pub mod tree;
 pub mod volumes;
 
 use pitr_failure::{Code, Failure};
 use pitr_volume::path::VolumePath;
 
+/// The folder that a recovery has in its destination, which may be in the volume. Searches ignore it.
+pub const RECOVERY_FOLDER: &str = ".tikv-pitr-recover";
+
 /// Deeper folders are taken for a loop.
-const MAX_DEPTH: usize = 10_000;
+pub(crate) const MAX_DEPTH: usize = 10_000;
 
 fn damaged(what: &str, inode: u64) -> Failure {
     let what = format!("the metadata of the volume is damaged: {what} of inode {inode}");

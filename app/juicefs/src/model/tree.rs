@@ -1,4 +1,4 @@
-//! The files and folders of a volume at one point in time. The trash is not a part of the tree.
+//! The files and folders of a volume at one point in time. The trash has a path, but is not listed in the root.
 
 use std::collections::{HashMap, VecDeque};
 
@@ -152,18 +152,19 @@ impl<'a> Tree<'a> {
         Ok(parents)
     }
 
-    /// What has this path; `None` if nothing had. Symbolic links are not followed.
+    /// What has this stored path; `None` if nothing had. For a typed path, see [`Tree::resolve`].
     pub async fn find(&self, path: &VolumePath) -> Result<Option<Node>, Failure> {
         let (mut kind, mut inode, mut folder) = (Kind::Folder, ROOT_INODE, ROOT_INODE);
         for name in path.names() {
-            let Some(value) = self
-                .value(keys::entry_key(&self.volume, inode, name))
-                .await?
-            else {
-                return Ok(None);
-            };
             folder = inode;
-            (kind, inode) = keys::entry(&value).ok_or_else(|| damaged("an entry", folder))?;
+            let key = keys::entry_key(&self.volume, folder, name);
+            (kind, inode) = match self.value(key).await? {
+                Some(value) => keys::entry(&value).ok_or_else(|| damaged("an entry", folder))?,
+                None if self.trash_since(folder, name).await?.is_some() => {
+                    (Kind::Folder, TRASH_INODE)
+                }
+                None => return Ok(None),
+            };
         }
         Ok(Some(Node {
             path: path.clone(),
@@ -174,40 +175,58 @@ impl<'a> Tree<'a> {
         }))
     }
 
+    /// Returns when the trash was created, if this is its name. JuiceFS stores no entry for it.
+    pub(super) async fn trash_since(
+        &self,
+        folder: u64,
+        name: &[u8],
+    ) -> Result<Option<Ts>, Failure> {
+        // The second name is that on a mount with `--prefix-internal`.
+        if folder != ROOT_INODE || !matches!(name, b".trash" | b".jfs.trash") {
+            return Ok(None);
+        }
+        let key = keys::attributes_key(&self.volume, TRASH_INODE);
+        let found = self.data.get(&key, self.at).await?;
+        Ok(found.map(|found| found.committed))
+    }
+
     /// [`Tree::find`] that fails if nothing had the path.
     pub async fn require(&self, path: &VolumePath) -> Result<Node, Failure> {
         match self.find(path).await? {
             Some(node) => Ok(node),
-            None => {
-                let what = format!(
-                    "the volume {:?} had no {path} at {}",
-                    self.volume,
-                    time::line(self.at)
-                );
-                Err(Failure::new(Code::KeyNotInLog, what)
-                    .effect("nothing was changed")
-                    .action(self.advice_for(path, self.at).await?))
-            }
+            None => Err(self.not_found(path, self.at).await?),
         }
     }
 
-    /// Passes the names in a folder to `visit`, a page at a time, until that returns false. Anything else is passed itself.
+    /// Returns the error for a path that did not exist from the time of the tree to `until`.
+    pub(crate) async fn not_found(&self, path: &VolumePath, until: Ts) -> Result<Failure, Failure> {
+        let (volume, from) = (&self.volume, time::line(self.at));
+        let what = if until == self.at {
+            format!("the volume {volume:?} had no {path} at {from}")
+        } else {
+            format!(
+                "{path} was not found in the volume {volume:?} between {from} and {}",
+                time::line(until)
+            )
+        };
+        Ok(Failure::new(Code::KeyNotInLog, what)
+            .effect("nothing was changed")
+            .action(Box::pin(self.advice_for(path, until)).await?))
+    }
+
+    /// Passes the names in a folder to `visit`, a page at a time, until that returns false.
     pub async fn visit_folder(
         &self,
-        top: Node,
+        folder: &Node,
         with_attributes: bool,
-        mut visit: impl FnMut(Vec<Node>) -> bool,
+        mut visit: impl AsyncFnMut(Vec<Node>) -> Result<bool, Failure>,
     ) -> Result<(), Failure> {
-        if top.kind != Kind::Folder {
-            visit(vec![top]);
-            return Ok(());
-        }
-        let mut listing = self.list(top.inode);
-        while let Some(mut nodes) = listing.next_nodes(&top.path).await? {
+        let mut listing = self.list(folder.inode);
+        while let Some(mut nodes) = listing.next_nodes(&folder.path).await? {
             if with_attributes {
                 self.fill_attributes(&mut nodes).await?;
             }
-            if !visit(nodes) {
+            if !visit(nodes).await? {
                 break;
             }
         }

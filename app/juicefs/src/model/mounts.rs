@@ -1,0 +1,130 @@
+//! The mounts of a volume on this machine. The archive does not record them, but absolute symbolic links refer to them.
+
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::Path;
+use std::time::Duration;
+
+use pitr_volume::path::{self, VolumePath};
+use pitr_volume::setting::Setting;
+use serde_json::Value;
+
+/// A mount does not answer while its cluster is down.
+const MOUNT_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// If a local path is in a mount of the volume with these settings, returns the mount point and the folder that is mounted there.
+pub(super) async fn containing(
+    setting: &[u8],
+    local: &[&[u8]],
+) -> Option<(VolumePath, VolumePath)> {
+    let setting = Setting::parse(setting).ok()?;
+    let table = std::fs::read("/proc/self/mountinfo").ok()?;
+    let (mount, root) = in_table(&table, &setting.name, local)?;
+    // Only the owner of a mount may read its configuration. Others have only the name of the volume.
+    let Some(config) = read_config(&mount).await else {
+        return Some((mount, root));
+    };
+    if config["Format"]["UUID"] != *setting.uuid {
+        return None;
+    }
+    let subdir = config["Meta"]["Subdir"].as_str().unwrap_or_default();
+    let names = [path::split(subdir.as_bytes()), root.names()].concat();
+    Some((mount, VolumePath::simplified(&names)))
+}
+
+/// Returns the mount points of all JuiceFS volumes.
+pub(crate) fn points() -> Vec<VolumePath> {
+    let table = std::fs::read("/proc/self/mountinfo").unwrap_or_default();
+    let point = |line: &[u8]| {
+        let mut fields = line.split(|byte| *byte == b' ');
+        let bytes = unescape(fields.nth(4)?);
+        let is_volume = fields.any(|field| field.starts_with(b"JuiceFS:"));
+        is_volume.then(|| VolumePath::of_names(&path::split(&bytes)))
+    };
+    table
+        .split(|byte| *byte == b'\n')
+        .filter_map(point)
+        .collect()
+}
+
+/// Returns each mount point of the volume with these settings, and the folder that is mounted there.
+pub(crate) async fn all(setting: &[u8]) -> Vec<(VolumePath, VolumePath)> {
+    let mut found = Vec::new();
+    for point in points() {
+        found.extend(containing(setting, &point.names()).await);
+    }
+    found
+}
+
+/// Returns the innermost mount point above a local path, and what is bound to it, if that is a volume of this name.
+fn in_table(table: &[u8], name: &str, local: &[&[u8]]) -> Option<(VolumePath, VolumePath)> {
+    let parse = |line: &[u8]| {
+        let fields: Vec<_> = line.split(|byte| *byte == b' ').collect();
+        let separator = fields.iter().position(|field| *field == b"-")?;
+        let path_at = |index: usize| {
+            let bytes = unescape(fields.get(index)?);
+            Some(VolumePath::of_names(&path::split(&bytes)))
+        };
+        let is_volume =
+            fields.get(separator + 2)?.strip_prefix(b"JuiceFS:") == Some(name.as_bytes());
+        Some((path_at(4)?, path_at(3)?, is_volume))
+    };
+    let (mount, root, is_volume) = table
+        .split(|byte| *byte == b'\n')
+        .filter_map(parse)
+        .filter(|(mount, ..)| local.starts_with(&mount.names()))
+        .max_by_key(|(mount, ..)| mount.as_bytes().len())?;
+    is_volume.then_some((mount, root))
+}
+
+/// The kernel writes some bytes as a backslash and three octal digits.
+fn unescape(mut field: &[u8]) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    while let [first, rest @ ..] = field {
+        let octal = rest
+            .get(..3)
+            .filter(|_| *first == b'\\')
+            .and_then(|digits| u8::from_str_radix(std::str::from_utf8(digits).ok()?, 8).ok());
+        bytes.push(octal.unwrap_or(*first));
+        field = &rest[if octal.is_some() { 3 } else { 0 }..];
+    }
+    bytes
+}
+
+async fn read_config(mount: &VolumePath) -> Option<Value> {
+    let dir = Path::new(OsStr::from_bytes(mount.as_bytes())).to_owned();
+    let (sender, receiver) = tokio::sync::oneshot::channel();
+    let read = move || {
+        // The first name is that on a mount with `--prefix-internal`.
+        let names = [".jfs.config", ".config"];
+        let _ = sender.send(names.iter().find_map(|it| std::fs::read(dir.join(it)).ok()));
+    };
+    // The runtime would wait for one of its own threads when the program ends.
+    std::thread::Builder::new().spawn(read).ok()?;
+    let answer = tokio::time::timeout(MOUNT_TIMEOUT, receiver).await.ok()?;
+    serde_json::from_slice(&answer.ok().flatten()?).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_local_path_belongs_to_the_innermost_mount() {
+        let table = br"22 1 8:1 / / rw shared:1 - ext4 /dev/sda1 rw
+50 22 0:44 / /mnt/my\040vol rw,relatime - fuse.juicefs JuiceFS:vol rw,user_id=0
+51 50 0:45 / /mnt/my\040vol/tmp rw - tmpfs tmpfs rw
+52 22 0:44 /pvc/1 /data rw shared:2 - fuse.juicefs JuiceFS:vol rw
+53 22 0:46 / /mnt/other rw - fuse.juicefs JuiceFS:other rw
+";
+        let found = |local: &str| {
+            let (mount, root) = in_table(table, "vol", &path::split(local.as_bytes()))?;
+            Some(format!("{root} at {mount}"))
+        };
+        assert_eq!(found("/mnt/my vol/a").unwrap(), "/ at /mnt/my vol");
+        assert_eq!(found("/data/a").unwrap(), "/pvc/1 at /data");
+        for local in ["/etc/a", "/mnt/my vol/tmp/a", "/mnt/other/a", "/database"] {
+            assert_eq!(found(local), None, "{local}");
+        }
+    }
+}
