@@ -1,4 +1,4 @@
-//! Which inode each path stood for, and when. Like [`events`](super::events), it reads a folder only for the time in which it had its path.
+//! Which inode each path stood for, and when. It reads a folder only for the time in which it had its path.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -11,9 +11,8 @@ use pitr_operations::past::scan::{Entry, Found, Scan};
 use pitr_volume::keys::{self, Key, Kind, ROOT_INODE, TRASH_INODE};
 use pitr_volume::path::{self, VolumePath};
 
-use super::RECOVERY_FOLDER;
 use super::tree::Tree;
-use super::{MAX_DEPTH, damaged, too_many_changes};
+use super::{MAX_DEPTH, RECOVERY_FOLDER, damaged, too_many_changes};
 
 /// The versions of one page of names that are held in memory.
 const MAX_LIFETIMES: usize = 1_000_000;
