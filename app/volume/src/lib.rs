@@ -6,6 +6,7 @@
 //! | [`keys`] | the keys and values of files and folders |
 //! | [`slices`] | the objects that hold the contents of a file |
 //! | [`setting`] | the settings of a volume, and the URL of its bucket |
+//! | [`stand_in`] | a volume whose files are named by numbers, to read contents by their slices |
 //! | [`acl`] | access control lists |
 //! | [`path`] | paths, which are bytes, and their text form |
 
@@ -16,3 +17,4 @@ pub mod ranges;
 mod s3_address;
 pub mod setting;
 pub mod slices;
+pub mod stand_in;

@@ -1,22 +1,22 @@
-//! `volumes recover`: copies a folder of a JuiceFS volume, as it was, into a directory.
+//! `volumes recover`: copies folders and files of a JuiceFS volume, as they were, into a directory.
 
 use std::cell::{Cell, RefCell};
 use std::ffi::OsString;
 use std::fmt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use indicatif::ProgressBar;
-use pitr_failure::Exit;
+use pitr_failure::{Code, Exit, Failure};
 use pitr_foundation::time;
-use pitr_juicefs::recover::{self, Event, Problem, Recovered, Request};
+use pitr_juicefs::recover::{self, Event, Listed, Problem, Recovered, Request, Selection};
 use pitr_volume::path::VolumePath;
 use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::args::{OutputArgs, optional_point};
-use super::diff::Candidate;
 use super::output::Lines;
 use super::past_args::{PastArgs, volume_path};
+use super::volumes_bursts::explain_choice;
 use super::volumes_check::{BucketArgs, ShownState};
 use super::{Outcome, output, progress};
 
@@ -24,6 +24,8 @@ const EXAMPLES: &str = "\
 Examples:
   tikv-pitr volumes recover /photos --to /mnt/vol/photos -s s3://BUCKET/prod
   tikv-pitr volumes recover /notes/plan.txt --to /tmp/before --volume vol --at -1h -s s3://BUCKET/prod
+  tikv-pitr volumes recover /photos --match '*.jpg' --to /tmp/before -s s3://BUCKET/prod
+  tikv-pitr volumes recover --paths-from lost.txt --to /mnt/vol -s s3://BUCKET/prod
 
 This requires the archive, the bucket of the volume and the `juicefs` program, but no cluster or
 mount. After an interruption, run the same command again.";
@@ -32,15 +34,23 @@ mount. After an interruption, run the same command again.";
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// Path of the folder or file, from the root of the volume.
-    #[arg(value_parser = volume_path())]
-    path: VolumePath,
-    /// Destination directory for the file or the contents of the folder. It is created if it does not exist. For a single file, it
-    /// may also be an existing file, or a new path with the same name.
+    /// Paths of folders or files, from the root of the volume.
+    #[arg(value_name = "PATH", value_parser = volume_path(), required_unless_present_any = ["paths_from", "pattern"])]
+    paths: Vec<VolumePath>,
+    /// Also recover the paths in this file, or in the standard input for `-`: one per line, separated by NUL, or the output of
+    /// `volumes find`.
+    #[arg(long, value_name = "FILE")]
+    paths_from: Option<PathBuf>,
+    /// Recover only what matches this pattern, which is written as for `volumes find`. Without paths, the whole volume is searched.
+    #[arg(long = "match", value_name = "PATTERN")]
+    pattern: Option<String>,
+    /// Destination directory, which is created if it does not exist. It gets a single file, or the contents of a single folder. For a
+    /// single file, it may also be an existing file, or a new path with the same name. With several paths, a list or a pattern, `/a/b`
+    /// becomes `DIR/a/b`.
     #[arg(long, value_name = "DIR")]
     to: PathBuf,
     /// Point in time: a date and time (`2026-11-22 09:10:28`, local unless it has an offset), `20:48`, `-10m`, Unix time, a TSO. Default:
-    /// just before the largest deletion under the path, preferring the last day of the archive.
+    /// the time in each line from `volumes find`, and otherwise just before the burst of destructive changes under the paths.
     #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
     at: Option<String>,
     /// The volume, named by the path in its metadata URL. Default: the only volume in the archive.
@@ -83,9 +93,10 @@ pub(super) enum Line {
 pub(super) struct File {
     /// Its path in the volume. `\xNN` stands for one byte.
     path: String,
-    /// Why: `lost`, `replaced`, `archived` or `hidden` as in `volumes check`; `exists` if another file is in the way; `failed`.
+    /// Why: `lost`, `replaced`, `archived` or `hidden` as in `volumes check`; `exists` if another file is in the way; `failed`;
+    /// `not_found`; `superseded` if a later version of it is listed too.
     state: &'static str,
-    /// The error, if it failed.
+    /// The reason, for the last three states.
     error: Option<String>,
 }
 
@@ -94,15 +105,17 @@ pub(super) struct File {
 pub(super) struct Total {
     /// The volume, by the path in its metadata URL.
     volume: String,
-    /// The folder or file.
+    /// The folder or file; `/` for several paths, a list or a pattern.
     path: String,
-    /// The point in time.
+    /// The point in time; the earliest one, if the paths have their own.
     at: time::Shown,
+    /// The latest point in time of a path.
+    last_at: time::Shown,
     /// The value of `--to`.
     to: String,
     /// Where the folder or file is now.
     recovered_path: String,
-    /// Files, links and devices that were written and read back.
+    /// Files, links and devices that were written, and compared with the archive's length and the bytes of its slices.
     copied: u64,
     /// Their bytes.
     bytes: u64,
@@ -114,16 +127,23 @@ pub(super) struct Total {
     without_attributes: u64,
     /// Names that were not recovered.
     missing: u64,
+    /// Only a part of `path` was asked for.
+    #[serde(skip)]
+    is_selection: bool,
 }
 
 /// Runs the verb.
 pub async fn run(args: Args) -> Outcome {
     let at = optional_point(args.at.as_deref())?;
+    let list = match args.paths_from {
+        Some(file) => Some(read_list(file).await?),
+        None => None,
+    };
     let request = Request {
-        sources: [args.past.source(None).await?, args.past.source(None).await?],
+        source: args.past.source(None).await?,
         options: args.past.options(),
         volume: args.volume,
-        path: args.path,
+        selection: Selection::new(&args.paths, list, args.pattern),
         at,
         destination: args.to,
         overwrites: args.overwrite,
@@ -132,7 +152,6 @@ pub async fn run(args: Args) -> Outcome {
         threads: args.threads.into(),
     };
     let display = Display {
-        path: &request.path,
         out: RefCell::new(Lines::new(args.output.json)),
         bar: RefCell::new(progress::spinner("reading the archive")),
         names: Cell::default(),
@@ -147,19 +166,41 @@ pub async fn run(args: Args) -> Outcome {
     recovered.judge().map(|()| Exit::Ok)
 }
 
+/// It has a thread of its own, so that a signal ends the command while a pipe is silent.
+async fn read_list(file: PathBuf) -> Result<Vec<Listed>, Failure> {
+    let read = move || {
+        if file == Path::new("-") {
+            return recover::read_list(std::io::stdin().lock(), "the standard input");
+        }
+        let input = std::fs::File::open(&file).map_err(|error| {
+            let what = format!("the list of paths cannot be opened: {error}");
+            Failure::of_path(Code::BadArguments, &file, what)
+                .effect("nothing was changed")
+                .action("set `--paths-from` to a readable file, or to `-` for the standard input")
+        })?;
+        recover::read_list(input, &file.to_string_lossy())
+    };
+    let (sender, receiver) = tokio::sync::oneshot::channel();
+    std::thread::spawn(move || drop(sender.send(read())));
+    receiver.await.map_err(Failure::internal)?
+}
+
 fn total(
     request: &Request,
     Recovered {
         volume,
         at,
+        last_at,
         path,
         tally,
     }: &Recovered,
 ) -> Total {
+    let single = request.selection.single();
     Total {
         volume: volume.clone(),
-        path: request.path.to_string(),
+        path: single.cloned().unwrap_or_default().to_string(),
         at: time::show(*at),
+        last_at: time::show(*last_at),
         to: request.destination.display().to_string(),
         recovered_path: path.display().to_string(),
         copied: tally.copied,
@@ -167,39 +208,26 @@ fn total(
         unchanged: tally.unchanged,
         folders: tally.folders,
         without_attributes: tally.without_attributes,
-        missing: tally.lost + tally.conflicts + tally.failed,
+        missing: tally.missing(),
+        is_selection: single.is_none(),
     }
 }
 
-struct Display<'a> {
-    path: &'a VolumePath,
+struct Display {
     out: RefCell<Lines>,
     bar: RefCell<ProgressBar>,
     /// Names that are done, and all.
     names: Cell<(u64, u64)>,
 }
 
-impl Display<'_> {
+impl Display {
     fn show(&self, event: Event<'_>) {
         let say = |text: String| self.bar.borrow().suspend(|| output::say(&text));
         match event {
-            Event::Found(found, others) => {
-                let until = time::line(found.whole_until());
-                let then = if found.was_renamed {
-                    "it was renamed or replaced".to_owned()
-                } else {
-                    format!("{} files and folders were deleted", found.names)
-                };
-                say(format!(
-                    "{}:{} was complete until {until}; then {then}",
-                    found.volume, self.path
-                ));
-                for other in others {
-                    say(format!("another candidate: {}", Candidate::from(other)));
-                }
-            }
+            Event::Found(volume, paths, choice) => say(explain_choice(volume, paths, choice)),
             Event::Resuming(at) => say(format!("resuming the recovery as of {}", time::line(at))),
             Event::Warning(text) => say(format!("warning: {text}")),
+            Event::Note(text) => say(format!("note: {text}")),
             Event::Undeleted(objects) => say(format!(
                 "{objects} deleted objects were restored in the bucket until the files are copied"
             )),
@@ -222,6 +250,14 @@ impl Display<'_> {
                     Problem::Contents(state) => (ShownState::from(*state).as_str(), None),
                     Problem::Exists => ("exists", None),
                     Problem::Failed(error) => ("failed", Some(error.clone())),
+                    Problem::NotFound(why) => ("not_found", Some(why.clone())),
+                    Problem::Superseded(at) => (
+                        "superseded",
+                        Some(format!(
+                            "the version of {} is not the latest in the list",
+                            time::line(*at)
+                        )),
+                    ),
                 };
                 let (path, mut out) = (path.to_string(), self.out.borrow_mut());
                 self.bar.borrow().suspend(|| {
@@ -256,10 +292,19 @@ impl fmt::Display for Total {
             copied,
             ..
         } = self;
+        let when = if *at == self.last_at {
+            at.local.clone()
+        } else {
+            format!("{} to {}", at.local, self.last_at.local)
+        };
+        if self.is_selection {
+            write!(f, "the selection from {volume}")?;
+        } else {
+            write!(f, "{volume}:{path}")?;
+        }
         write!(
             f,
-            "{volume}:{path} as of {} is in {recovered_path}: {copied} files copied and checked ({})",
-            at.local,
+            " as of {when} is in {recovered_path}: {copied} files copied and checked ({})",
             output::bytes(self.bytes)
         )?;
         let others = [

@@ -46,6 +46,7 @@ class Recoveries(unittest.TestCase):
         self.assertIn("vol:/photos was complete until", done.stderr)
         self.assertEqual(comparable(read_tree(photos)), expected)
         self.assertEqual((stat.S_IMODE(photos.stat().st_mode), photos.stat().st_mtime_ns), (0o2750, top.st_mtime_ns))
+        self.assertEqual((photos / "a").stat().st_nlink, 2)
         self.assertEqual([os.getxattr(photos / "empty/b", name) for name in ("user.note", "system.posix_acl_access")], [b"\x00\xff", ACL])
 
     def test_nothing_is_overwritten_unless_asked_and_no_link_is_followed(self) -> None:

@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::pin::pin;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
@@ -17,8 +18,9 @@ use pitr_volume::slices::Block;
 
 use super::bucket::{Bucket, Object};
 use crate::diff::Differences;
+use crate::model::forest::{Forest, ForestWalk};
 use crate::model::objects::NeededExtent;
-use crate::model::tree::{Node, Tree, Walk};
+use crate::model::tree::{Node, Tree};
 
 /// Folders of the bucket that are listed at a time.
 const LISTED_AT_ONCE: usize = 8;
@@ -85,12 +87,14 @@ pub struct BucketOptions {
 /// Compares the files at and below a path with the bucket.
 pub struct Contents<'a> {
     tree: Tree<'a>,
-    top: Node,
+    files: Arc<Forest>,
     /// The end of the archive.
     latest: Ts,
     bucket: Bucket,
-    /// Objects that were written later are not trusted.
-    written_by: Option<SystemTime>,
+    /// Objects that were written after the point in time are not trusted.
+    checks_times: bool,
+    /// Otherwise such files count as intact, which can save a scan of the volume.
+    finds_endangered: bool,
     memory: u64,
 }
 
@@ -128,10 +132,28 @@ impl<'a> Contents<'a> {
         at: Ts,
         options: &BucketOptions,
     ) -> Result<Self, Failure> {
-        let latest = log.moments()[1];
+        let tree = Tree::new(log.data(), volume, at);
+        // A missing volume is reported before a missing path.
+        tree.setting_for(at).await?;
+        let top = tree.require(path).await?;
+        let files = Arc::new(Forest::new(vec![(at, top)]));
+        Ok(Contents {
+            finds_endangered: true,
+            ..Self::for_copying(log, volume, files, options).await?
+        })
+    }
+
+    /// For files of any times of `log` that are about to be copied. None is reported as [`State::Endangered`].
+    pub(crate) async fn for_copying(
+        log: &'a Differences,
+        volume: &str,
+        files: Arc<Forest>,
+        options: &BucketOptions,
+    ) -> Result<Self, Failure> {
+        let [first, latest] = log.moments();
+        let at = files.tops().first().map_or(first, |(at, _)| *at);
         let tree = Tree::new(log.data(), volume, at);
         let original = parse_setting(&tree.setting_for(at).await?)?;
-        let top = tree.require(path).await?;
         let url = options.url.as_deref();
         let bucket = Bucket::open(&tree.setting_for(latest).await?, url, &options.clouds)?;
         // All objects in a copy of the bucket are newer.
@@ -141,14 +163,13 @@ impl<'a> Contents<'a> {
             }),
             None => bucket.setting.has_bucket_of(&original),
         };
-        let written_by =
-            SystemTime::UNIX_EPOCH + Duration::from_millis(at.physical_ms()) + CLOCK_SKEW;
         Ok(Contents {
             tree,
-            top,
+            files,
             latest,
             bucket,
-            written_by: (is_original && !options.accepts_newer_objects).then_some(written_by),
+            checks_times: is_original && !options.accepts_newer_objects,
+            finds_endangered: false,
             memory: log.data().plan().env.budget.limit(),
         })
     }
@@ -162,7 +183,7 @@ impl<'a> Contents<'a> {
     pub fn check(&self) -> ContentCheck<'_> {
         ContentCheck {
             contents: self,
-            walk: self.tree.walk(self.top.clone()),
+            walk: self.files.walk(&self.tree),
             unchecked: VecDeque::new(),
             listings: HashMap::new(),
             listed_objects: 0,
@@ -181,12 +202,6 @@ impl<'a> Contents<'a> {
                 .is_some_and(|size| size < self.bucket.setting.least_size(block))
             {
                 State::Lost
-            } else if object
-                .written
-                .zip(self.written_by)
-                .is_some_and(|(written, limit)| written > limit)
-            {
-                State::Replaced
             } else if object.is_archived {
                 State::Archived
             } else if version.is_some() {
@@ -194,7 +209,13 @@ impl<'a> Contents<'a> {
             } else {
                 State::Intact
             };
-            Some((block, state, version))
+            let written = object
+                .written
+                .filter(|_| self.checks_times)
+                .and_then(|written| written.checked_sub(CLOCK_SKEW))
+                .and_then(|written| written.duration_since(SystemTime::UNIX_EPOCH).ok());
+            let written_ms = written.map_or(0, |written| written.as_millis() as u64);
+            Some((block, state, version, written_ms))
         };
         let mut listing: Vec<_> = self
             .bucket
@@ -209,17 +230,18 @@ impl<'a> Contents<'a> {
     }
 }
 
-/// The objects of one folder of the bucket, sorted, with the version of each hidden one.
-type Listing = Vec<(Block, State, Option<Box<str>>)>;
+/// The objects of one folder of the bucket, sorted, with the version of each hidden one, and the Unix time in milliseconds before which
+/// each did not exist.
+type Listing = Vec<(Block, State, Option<Box<str>>, u64)>;
 /// The state of each inode, and its hidden objects.
 type Findings = HashMap<u64, (State, Vec<HiddenObject>)>;
 
 /// One pass over the files.
 pub struct ContentCheck<'a> {
     contents: &'a Contents<'a>,
-    walk: Walk<'a>,
+    walk: ForestWalk<'a>,
     /// Files that the walk has passed.
-    unchecked: VecDeque<Node>,
+    unchecked: VecDeque<(Ts, Node)>,
     listings: HashMap<String, Rc<Listing>>,
     listed_objects: u64,
 }
@@ -232,14 +254,18 @@ impl ContentCheck<'_> {
             latest,
             bucket,
             memory,
+            finds_endangered,
             ..
         } = self.contents;
         let limit = memory / MEMORY_PER_FILE;
         self.read_ahead(limit).await?;
+        let Some(at) = self.unchecked.front().map(|(at, _)| *at) else {
+            return Ok(None);
+        };
         let block_bytes = u64::from(bucket.setting.layout().block_bytes.max(1));
         let (mut files, mut lengths, mut weight) = (Vec::new(), HashMap::new(), 0);
         while weight <= limit
-            && let Some(node) = self.unchecked.pop_front()
+            && let Some((_, node)) = self.unchecked.pop_front_if(|(time, _)| *time == at)
         {
             let bytes = node.attributes.map_or(0, |attributes| attributes.length);
             weight += 1 + bytes / block_bytes;
@@ -256,14 +282,11 @@ impl ContentCheck<'_> {
                 hidden: Vec::new(),
             });
         }
-        if files.is_empty() {
-            return Ok(None);
-        }
-        let extents = tree.extents(&lengths, *latest).await?;
-        let mut findings = self.look_up(&extents).await?;
+        let extents = tree.at(at).extents(&lengths, *latest).await?;
+        let mut findings = self.look_up(&extents, at).await?;
         let abandoned: Vec<_> = extents
             .iter()
-            .filter(|it| !it.is_retained && !findings.contains_key(&it.inode))
+            .filter(|it| *finds_endangered && !it.is_retained && !findings.contains_key(&it.inode))
             .collect();
         let cloned = tree
             .at(*latest)
@@ -291,19 +314,25 @@ impl ContentCheck<'_> {
 
     /// Walks on until more than `count` files are waiting, or the tree ends.
     async fn read_ahead(&mut self, count: u64) -> Result<(), Failure> {
-        let mut files = Vec::new();
-        while (self.unchecked.len() + files.len()) as u64 <= count
-            && let Some(nodes) = self.walk.next_names().await?
+        let (mut times, mut waiting) = (BTreeMap::<Ts, Vec<Node>>::new(), self.unchecked.len());
+        while waiting as u64 <= count
+            && let Some((at, mut nodes)) = self.walk.next_names().await?
         {
-            files.extend(nodes.into_iter().filter(|node| node.kind == Kind::File));
+            nodes.retain(|node| node.kind == Kind::File);
+            waiting += nodes.len();
+            times.entry(at).or_default().extend(nodes);
         }
-        self.contents.tree.fill_attributes(&mut files).await?;
-        self.unchecked.extend(files);
+        for (at, mut files) in times {
+            let tree = self.contents.tree.at(at);
+            tree.fill_attributes(&mut files).await?;
+            self.unchecked
+                .extend(files.into_iter().map(|node| (at, node)));
+        }
         Ok(())
     }
 
     /// Looks for the objects of extents, and returns the inodes that lack some. Each folder is listed once.
-    async fn look_up(&mut self, extents: &[NeededExtent]) -> Result<Findings, Failure> {
+    async fn look_up(&mut self, extents: &[NeededExtent], at: Ts) -> Result<Findings, Failure> {
         let contents = self.contents;
         let layout = contents.bucket.setting.layout();
         let mut folders = BTreeMap::<String, Vec<&NeededExtent>>::new();
@@ -334,10 +363,15 @@ impl ContentCheck<'_> {
                     let found = listing
                         .binary_search_by_key(&block, |(block, ..)| *block)
                         .ok()
-                        .map(|at| &listing[at]);
-                    let (state, version) = found
-                        .map_or((State::Lost, None), |(_, state, version)| {
-                            (*state, version.as_deref())
+                        .map(|position| &listing[position]);
+                    let (state, version) =
+                        found.map_or((State::Lost, None), |(_, state, version, written_ms)| {
+                            let least = if *written_ms > at.physical_ms() {
+                                State::Replaced
+                            } else {
+                                State::Intact
+                            };
+                            (least.max(*state), version.as_deref())
                         });
                     if state != State::Intact {
                         let (worst, hidden) =
@@ -365,7 +399,7 @@ impl ContentCheck<'_> {
         // The version of a hidden object takes as much as the rest.
         self.listed_objects += listing
             .iter()
-            .map(|(_, _, version)| 1 + u64::from(version.is_some()))
+            .map(|(_, _, version, _)| 1 + u64::from(version.is_some()))
             .sum::<u64>()
             + 4;
         self.listings.insert(folder, listing);

@@ -8,6 +8,7 @@ use pitr_format::Ts;
 use pitr_volume::keys::{self, Key, Part};
 use pitr_volume::ranges::inode_range;
 use pitr_volume::slices::{self, Extent, Slice};
+use pitr_volume::stand_in::Chunk;
 
 use super::damaged;
 use super::tree::{Tree, into_pair};
@@ -92,6 +93,25 @@ impl Tree<'_> {
             }
         }
         Ok(())
+    }
+
+    /// The stored chunks of different files, in ascending order.
+    pub async fn chunks(&self, inodes: &[u64]) -> Result<HashMap<u64, Vec<Chunk>>, Failure> {
+        let ranges: Vec<_> = inodes
+            .iter()
+            .map(|inode| keys::chunk_range(&self.volume, *inode))
+            .collect();
+        let (mut scan, mut chunks) = (self.scan(&ranges), HashMap::<_, Vec<_>>::new());
+        while let Some(entries) = scan.next().await? {
+            for (key, value) in entries.into_iter().map(into_pair) {
+                if let (Some((_, Key::Content { inode, .. })), Some(index)) =
+                    (Key::of_volume(&key), keys::chunk_index(&key))
+                {
+                    chunks.entry(inode).or_default().push((index, value));
+                }
+            }
+        }
+        Ok(chunks)
     }
 
     /// Returns ascending ranges of a file outside of which it has only holes. Those of a small file are not looked for.

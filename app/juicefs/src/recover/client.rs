@@ -19,10 +19,8 @@ use http_body::Body as _;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::client::legacy::{Client as HttpClient, ResponseFuture};
 use hyper_util::rt::TokioExecutor;
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 use pitr_failure::{Code, Failure, chain};
 use pitr_foundation::juicefs::MetadataUrls;
-use pitr_volume::path::VolumePath;
 use tokio::net::TcpSocket;
 use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep, timeout};
@@ -31,23 +29,22 @@ use uuid::Uuid;
 /// Runs its arguments, and kills them when its standard input ends. So the program also ends if this process is killed.
 const SUPERVISED: &str =
     r#"exec 3<&0; (read -r _ <&3; kill -KILL $$) >/dev/null 2>&1 & exec "$@" </dev/null 3<&-"#;
-/// The past does not change, so everything may be cached; contents are read once.
+/// Each file is read once, so a cache would only take memory.
 const FLAGS: &str = "--read-only --no-bgjob --no-usage-report --metrics 127.0.0.1:0 --cache-dir memory --cache-size 0 --prefetch 0 \
-                     --io-retries 3 --attr-cache 3600 --entry-cache 3600 --dir-entry-cache 3600 --open-cache 3600";
-/// The longest wait for the start, and for the next bytes of a file. The view may have to fetch a part of the archive first.
+                     --io-retries 3";
+/// The longest wait for the start, and for the next bytes of a file.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(600);
 const START_POLL: Duration = Duration::from_millis(20);
-const IN_PATH: &AsciiSet = &NON_ALPHANUMERIC.remove(b'/');
 
 /// The process, which ends when this is dropped.
 pub(super) struct Client {
     child: Child,
     log: PathBuf,
-    pub reader: Arc<Reader>,
+    pub connection: Arc<Connection>,
 }
 
 /// Sends requests to it.
-pub(super) struct Reader {
+pub(super) struct Connection {
     http: HttpClient<HttpConnector, String>,
     address: SocketAddr,
     authorization: String,
@@ -89,7 +86,7 @@ impl Client {
             .map_err(failed)?;
         let mut connector = HttpConnector::new();
         connector.set_nodelay(true);
-        let reader = Arc::new(Reader {
+        let connection = Arc::new(Connection {
             http: HttpClient::builder(TokioExecutor::new()).build(connector),
             address,
             authorization: format!(
@@ -98,12 +95,16 @@ impl Client {
             ),
             runtime: Handle::current(),
         });
-        let mut client = Client { child, log, reader };
+        let mut client = Client {
+            child,
+            log,
+            connection,
+        };
         let deadline = Instant::now() + RESPONSE_TIMEOUT;
         loop {
             let asked = client
-                .reader
-                .send(Method::OPTIONS, b"/", None)
+                .connection
+                .send(Method::OPTIONS, "", None)
                 .map_err(failed)?;
             let is_ready = matches!(timeout(RESPONSE_TIMEOUT, asked).await, Ok(Ok(response)) if response.status() == StatusCode::OK);
             let late = || (Instant::now() > deadline).then(|| "it does not respond".to_owned());
@@ -150,35 +151,23 @@ impl Drop for Client {
     }
 }
 
-impl Reader {
-    /// Passes a range of a file to `write`. It blocks, so it must not be called by a task.
+impl Connection {
+    /// Passes a range of a file in the root folder to `write`. It blocks, so it must not be called by a task.
     pub fn read(
         &self,
-        path: &VolumePath,
+        name: &str,
         range: &Range<u64>,
         write: &mut dyn FnMut(&[u8]) -> io::Result<()>,
     ) -> io::Result<()> {
         let unreadable = |why: String| io::Error::other(format!("JuiceFS cannot read it: {why}"));
-        // WebDAV answers POST like GET. For GET, JuiceFS first looks for a folder with the same name but for line breaks.
+        // WebDAV answers POST like GET. For GET, JuiceFS looks the name up twice.
         self.runtime.block_on(async {
             let response = timeout(
                 RESPONSE_TIMEOUT,
-                self.send(Method::POST, path.as_bytes(), Some(range))?,
+                self.send(Method::POST, name, Some(range))?,
             )
             .await?
             .map_err(|error| unreadable(chain(&error)))?;
-            // WebDAV reports a denied access as a missing file.
-            if matches!(
-                response.status(),
-                StatusCode::NOT_FOUND | StatusCode::FORBIDDEN
-            ) && !rustix::process::geteuid().is_root()
-            {
-                return Err(unreadable(
-                    "its permissions, or those of a folder above it, deny this user access; \
-                     run the command as its owner or as root"
-                        .to_owned(),
-                ));
-            }
             if response.status() != StatusCode::PARTIAL_CONTENT {
                 return Err(unreadable(response.status().to_string()));
             }
@@ -200,7 +189,7 @@ impl Reader {
     fn send(
         &self,
         method: Method,
-        path: &[u8],
+        name: &str,
         range: Option<&Range<u64>>,
     ) -> io::Result<ResponseFuture> {
         let mut request = Request::builder();
@@ -212,11 +201,7 @@ impl Reader {
         }
         let request = request
             .method(method)
-            .uri(format!(
-                "http://{}{}",
-                self.address,
-                percent_encode(path, IN_PATH)
-            ))
+            .uri(format!("http://{}/{name}", self.address))
             .header(http::header::AUTHORIZATION, &self.authorization)
             .body(String::new());
         Ok(self.http.request(request.map_err(io::Error::other)?))

@@ -1,4 +1,4 @@
-//! Walks the tree of a recovery: creates the folders, copies the files in parallel, and sets the attributes of the folders last.
+//! Walks the trees of a recovery: creates the folders, has the files copied, and sets the attributes of the folders last.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::ffi::OsStr;
@@ -7,43 +7,38 @@ use std::io::{self, ErrorKind};
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::PathBuf;
+use std::sync::Arc;
 
-use futures::stream::{self, StreamExt as _};
-use pitr_failure::{Code, Failure};
+use pitr_failure::Failure;
+use pitr_format::Ts;
 use pitr_volume::keys::Kind;
+use pitr_volume::path::VolumePath;
+use xxhash_rust::xxh3::xxh3_64;
 
-use super::client::Client;
 use super::destination::{Destination, Inode, Placed, set_attributes};
 use super::location::Location;
+use super::reader::{BATCH_NAMES, Reader, Wanted, bytes_of, describe};
+use super::selection::Selected;
 use super::work_dir::{WorkDir, cannot_write};
 use super::{Event, Problem, Request, Tally};
 use crate::contents::check::State;
 use crate::model::tree::{Node, Tree};
 
-/// Inodes that are collected before they are copied, so that small folders keep all threads busy.
-const BATCH_INODES: usize = 4096;
 const OWNER_SEARCH: u16 = 0o100;
 
-/// The bytes that copying a name reads.
-pub(super) fn bytes_of(node: &Node) -> u64 {
-    node.attributes
-        .filter(|_| node.kind == Kind::File)
-        .map_or(0, |attributes| attributes.length)
-}
-
-/// Copies a folder or file.
+/// Copies the selected folders and files.
 pub(super) struct Copier<'a> {
     request: &'a Request,
     tree: &'a Tree<'a>,
-    top: &'a Node,
-    location: Location,
+    selected: &'a Selected,
+    location: &'a Location,
     work: WorkDir,
-    client: Client,
+    destination: Arc<Destination>,
     events: &'a dyn Fn(Event<'_>),
-    /// Folders that the recovery has created.
+    /// Folders that the recovery has created, as in [`WorkDir::folders`].
     created: HashSet<u64>,
     /// Folders that it could not create, and why.
-    blocked: HashMap<u64, Problem>,
+    blocked: HashMap<VolumePath, Problem>,
     tally: Tally,
 }
 
@@ -51,19 +46,20 @@ impl<'a> Copier<'a> {
     pub fn new(
         request: &'a Request,
         tree: &'a Tree<'a>,
-        top: &'a Node,
+        selected: &'a Selected,
+        location: &'a Location,
         work: WorkDir,
-        client: Client,
         events: &'a dyn Fn(Event<'_>),
     ) -> Self {
+        let destination = Destination::new(&work.path, request.overwrites);
         Copier {
             request,
             tree,
-            top,
-            location: Location::of(request, top.kind == Kind::Folder),
+            selected,
+            location,
             created: work.folders.earlier.clone(),
+            destination: Arc::new(destination.recording(work.files.clone())),
             work,
-            client,
             events,
             blocked: HashMap::new(),
             tally: Tally::default(),
@@ -71,45 +67,65 @@ impl<'a> Copier<'a> {
     }
 
     /// Copies every name, except for the files in `unusable`.
-    pub async fn copy(&mut self, unusable: &HashMap<u64, State>) -> Result<(), Failure> {
-        let (mut walk, mut batch) = (
-            self.tree.walk(self.top.clone()),
-            BTreeMap::<_, Vec<_>>::new(),
-        );
-        while let Some(nodes) = walk.next().await? {
+    pub async fn copy(
+        &mut self,
+        reader: &mut Reader<'_>,
+        unusable: &HashMap<VolumePath, State>,
+    ) -> Result<(), Failure> {
+        let selected = self.selected;
+        // These come before any file, so that no file or link of another point in time takes the place of one.
+        for (_, folder) in &selected.folders_above {
+            if let Some(problem) = self.create_folder(folder)? {
+                self.blocked.insert(folder.path.clone(), problem);
+            }
+        }
+        let (mut walk, mut batch) = (selected.forest.walk(self.tree), Vec::new());
+        while let Some((at, nodes)) = walk.next().await? {
             for node in nodes {
-                let problem = match (self.blocked.get(&node.folder), unusable.get(&node.inode)) {
-                    (Some(problem), _) => Some(problem.clone()),
-                    (_, Some(state)) => Some(Problem::Contents(*state)),
-                    _ if node.attributes.is_none() => Some(Problem::Contents(State::Lost)),
-                    _ if self.path_of(&node) == self.work.path => Some(Problem::Exists),
-                    _ => None,
+                let problem = match unusable.get(&node.path) {
+                    Some(state) => Some(Problem::Contents(*state)),
+                    None if node.attributes.is_none() => Some(Problem::Contents(State::Lost)),
+                    None if node.kind == Kind::Folder => self.create_folder(&node)?,
+                    None => self.obstacle(&node),
                 };
                 match problem {
                     Some(problem) => self.report(&node, problem),
-                    None if node.kind == Kind::Folder => self.create_folder(&node)?,
-                    None => batch.entry(node.inode).or_default().push(node),
+                    None if node.kind == Kind::Folder => self.tally.folders += 1,
+                    None => {
+                        let path = self.path_of(&node);
+                        batch.push(Wanted { at, node, path });
+                    }
                 }
             }
-            if batch.len() >= BATCH_INODES {
-                self.copy_batch(std::mem::take(&mut batch)).await?;
+            if batch.len() >= BATCH_NAMES {
+                self.copy_batch(reader, std::mem::take(&mut batch)).await?;
             }
         }
-        self.copy_batch(batch).await
+        self.copy_batch(reader, batch).await
     }
 
-    fn create_folder(&mut self, node: &Node) -> Result<(), Failure> {
-        let path = self.path_of(node);
-        let mut create = || {
-            let is_top = node == self.top;
+    fn obstacle(&self, node: &Node) -> Option<Problem> {
+        if self.path_of(node) == self.work.path {
+            return Some(Problem::Exists);
+        }
+        self.blocked.get(&node.path.parent()).cloned()
+    }
+
+    /// Returns why there is no such folder in the destination afterwards.
+    fn create_folder(&mut self, node: &Node) -> Result<Option<Problem>, Failure> {
+        if let Some(problem) = self.obstacle(node) {
+            return Ok(Some(problem));
+        }
+        let (path, is_top) = (self.path_of(node), node.path == self.selected.base);
+        let mut create = || -> io::Result<bool> {
             let is_new = if is_top {
                 Some(self.work.is_destination_new)
             } else {
-                self.destination().prepare_folder(&path)?
+                self.destination.prepare_folder(&path)?
             };
             if is_new == Some(true) {
-                self.work.folders.add(node.inode)?;
-                self.created.insert(node.inode);
+                self.work.folders.add(digest_of(node))?;
+                self.created.insert(digest_of(node));
                 // Nobody else may read it before it has its permissions.
                 DirBuilder::new()
                     .mode(0o700)
@@ -119,85 +135,72 @@ impl<'a> Copier<'a> {
             Ok(is_new.is_some())
         };
         match create() {
-            Ok(true) => self.tally.folders += 1,
-            Ok(false) => self.report(node, Problem::Exists),
-            Err(error) => self.fail(node, &error)?,
+            Ok(exists) => Ok((!exists).then_some(Problem::Exists)),
+            Err(error) => self.problem_of(&error).map(Some),
         }
-        Ok(())
     }
 
-    async fn copy_batch(&mut self, batch: BTreeMap<u64, Vec<Node>>) -> Result<(), Failure> {
-        let inodes = self.describe(batch.values().map(|names| &names[0])).await?;
-        let jobs: Vec<_> = batch
-            .into_values()
-            .zip(inodes)
-            .map(|(names, inode)| {
-                let paths: Vec<_> = names.iter().map(|node| self.path_of(node)).collect();
-                let (destination, reader) = (self.destination(), self.client.reader.clone());
-                move || {
-                    let place = |(node, path): (Node, PathBuf)| {
-                        let placed = destination.place(&inode, &path, &|range, write| {
-                            reader.read(&node.path, range, write)
-                        });
-                        (node, placed)
-                    };
-                    let mut names: Vec<_> = names.into_iter().zip(paths).collect();
-                    if names.len() > 1 {
-                        // A name that has survived comes first, so that the others are linked to it.
-                        names.sort_by_cached_key(|(_, path)| path.symlink_metadata().is_err());
-                    }
-                    names.into_iter().map(place).collect::<Vec<_>>()
-                }
-            })
-            .collect();
-        let mut done = stream::iter(jobs)
-            .map(tokio::task::spawn_blocking)
-            .buffer_unordered(self.request.threads);
-        while let Some(names) = done.next().await {
-            for (node, placed) in
-                names.map_err(|error| Failure::from_error(Code::Internal, &error))?
-            {
-                match placed {
-                    Ok(Placed::Copied(has_attributes)) => {
-                        self.tally.copied += 1;
-                        self.tally.bytes += bytes_of(&node);
-                        self.tally.without_attributes += u64::from(!has_attributes);
-                        (self.events)(Event::Progress(1, bytes_of(&node)));
-                    }
-                    Ok(Placed::Unchanged(has_attributes)) => {
-                        self.tally.without_attributes += u64::from(!has_attributes);
-                        self.tally.unchanged += 1;
-                        (self.events)(Event::Progress(1, bytes_of(&node)));
-                    }
-                    Ok(Placed::Conflict) => self.report(&node, Problem::Exists),
-                    Err(error) => self.fail(&node, &error)?,
-                }
+    async fn copy_batch(
+        &mut self,
+        reader: &mut Reader<'_>,
+        batch: Vec<Wanted>,
+    ) -> Result<(), Failure> {
+        let destination = self.destination.clone();
+        let mut count = |name: Wanted, placed: io::Result<Placed>| self.count(&name.node, placed);
+        reader.copy(batch, &destination, &mut count).await
+    }
+
+    fn count(&mut self, node: &Node, placed: io::Result<Placed>) -> Result<(), Failure> {
+        let has_attributes = match placed {
+            Ok(Placed::Copied(has_attributes)) => {
+                self.tally.copied += 1;
+                self.tally.bytes += bytes_of(node);
+                has_attributes
             }
-        }
+            Ok(Placed::Unchanged(has_attributes)) => {
+                self.tally.unchanged += 1;
+                has_attributes
+            }
+            Ok(Placed::Conflict) => {
+                self.report(node, Problem::Exists);
+                return Ok(());
+            }
+            Err(error) => return self.fail(node, &error),
+        };
+        self.tally.without_attributes += u64::from(!has_attributes);
+        (self.events)(Event::Progress(1, bytes_of(node)));
         Ok(())
     }
 
     /// Sets the attributes of the folders and makes everything durable. The work directory stays if a repetition may get further.
     pub async fn finish(mut self) -> Result<Tally, Failure> {
-        let (mut walk, mut top, mut closed) = (self.tree.walk(self.top.clone()), None, Vec::new());
-        while let Some(mut nodes) = walk.next().await? {
-            let is_set =
-                |node: &Node| self.request.overwrites || self.created.contains(&node.inode);
+        let selected = self.selected;
+        let mut above: HashMap<_, _> = selected
+            .folders_above
+            .iter()
+            .filter(|(_, folder)| self.has_created(folder))
+            .map(|(at, folder)| (&folder.path, (*at, folder)))
+            .collect();
+        let (mut walk, mut last) = (selected.forest.walk(self.tree), Vec::new());
+        while let Some((at, mut nodes)) = walk.next_names().await? {
             nodes.retain(|node| {
-                node.kind == Kind::Folder && !self.blocked.contains_key(&node.inode) && is_set(node)
+                node.kind == Kind::Folder && (self.request.overwrites || self.has_created(node))
             });
-            for (node, inode) in nodes.iter().zip(self.describe(nodes.iter()).await?) {
-                if node == self.top {
-                    top = Some(inode);
-                } else if inode.attributes.mode & OWNER_SEARCH == 0 {
-                    closed.push((node.clone(), inode));
-                } else {
-                    self.finish_folder(node, &inode)?;
-                }
+            for node in &nodes {
+                above.remove(&node.path);
             }
+            self.finish_folders(at, nodes, &mut last).await?;
         }
-        // Only root could reach what is below these afterwards.
-        for (node, inode) in closed.iter().rev() {
+        let mut times = BTreeMap::<Ts, Vec<Node>>::new();
+        for (at, folder) in above.into_values() {
+            times.entry(at).or_default().push(folder.clone());
+        }
+        for (at, nodes) in times {
+            self.finish_folders(at, nodes, &mut last).await?;
+        }
+        last.sort_unstable_by(|a, b| b.0.path.cmp(&a.0.path));
+        let top = last.pop_if(|(node, _)| node.path == selected.base);
+        for (node, inode) in &last {
             self.finish_folder(node, inode)?;
         }
         let root = &self.location.dir;
@@ -206,13 +209,37 @@ impl<'a> Copier<'a> {
             if self.tally.failed > 0 {
                 return Ok(true);
             }
+            drop(self.destination);
             self.work.remove()?;
             // The destination itself may be a symbolic link.
-            top.map_or(Ok(true), |top| set_attributes(&root.canonicalize()?, &top))
+            top.map_or(Ok(true), |(_, top)| {
+                set_attributes(&root.canonicalize()?, &top)
+            })
         };
         let is_complete = end().map_err(|error| cannot_write(root, &error))?;
         self.tally.without_attributes += u64::from(!is_complete);
         Ok(self.tally)
+    }
+
+    /// Leaves to `last` the destination itself, and the folders below which only root could reach anything afterwards.
+    async fn finish_folders(
+        &mut self,
+        at: Ts,
+        mut nodes: Vec<Node>,
+        last: &mut Vec<(Node, Inode)>,
+    ) -> Result<(), Failure> {
+        let tree = self.tree.at(at);
+        tree.fill_attributes(&mut nodes).await?;
+        nodes.retain(|node| node.attributes.is_some() && !self.blocked.contains_key(&node.path));
+        let inodes = describe(&tree, nodes.iter()).await?;
+        for (node, inode) in nodes.into_iter().zip(inodes) {
+            if node.path == self.selected.base || inode.attributes.mode & OWNER_SEARCH == 0 {
+                last.push((node, inode));
+            } else {
+                self.finish_folder(&node, &inode)?;
+            }
+        }
+        Ok(())
     }
 
     fn finish_folder(&mut self, node: &Node, inode: &Inode) -> Result<(), Failure> {
@@ -223,81 +250,48 @@ impl<'a> Copier<'a> {
         Ok(())
     }
 
-    /// Reads the rest of what the archive has of different inodes, whose attributes are known.
-    async fn describe(&self, nodes: impl Iterator<Item = &Node>) -> Result<Vec<Inode>, Failure> {
-        let inodes: Vec<_> = nodes
-            .filter_map(|node| Some((node.inode, node.attributes?)))
-            .collect();
-        let (extended, mut described) = (self.tree.extended_attributes(&inodes).await?, Vec::new());
-        for ((number, attributes), extended) in inodes.into_iter().zip(extended) {
-            let target = match attributes.kind {
-                Kind::Link => self.tree.link_target(number).await?,
-                _ => None,
-            };
-            let length = if attributes.kind == Kind::File {
-                attributes.length
-            } else {
-                0
-            };
-            described.push(Inode {
-                data: self.tree.data_ranges(number, length).await?,
-                number,
-                attributes,
-                extended,
-                target: target.unwrap_or_default(),
-            });
-        }
-        Ok(described)
-    }
-
-    fn destination(&self) -> Destination {
-        Destination {
-            work: self.work.path.clone(),
-            written: self.work.files.clone(),
-            overwrites: self.request.overwrites,
-        }
+    fn has_created(&self, folder: &Node) -> bool {
+        self.created.contains(&digest_of(folder)) || self.created.contains(&folder.inode)
     }
 
     fn path_of(&self, node: &Node) -> PathBuf {
-        let names = node
-            .path
-            .names()
-            .into_iter()
-            .skip(self.top.path.names().len());
-        names.fold(self.location.top.clone(), |path, name| {
-            path.join(OsStr::from_bytes(name))
-        })
+        let names = node.path.names().into_iter();
+        names
+            .skip(self.selected.base.names().len())
+            .fold(self.location.top.clone(), |path, name| {
+                path.join(OsStr::from_bytes(name))
+            })
     }
 
     /// Ends the recovery if the same would happen to every other file.
-    fn fail(&mut self, node: &Node, error: &io::Error) -> Result<(), Failure> {
+    fn problem_of(&self, error: &io::Error) -> Result<Problem, Failure> {
         if matches!(
             error.kind(),
             ErrorKind::StorageFull | ErrorKind::QuotaExceeded | ErrorKind::ReadOnlyFilesystem
         ) {
             return Err(cannot_write(&self.request.destination, error));
         }
-        if let Some(why) = self.client.why_ended() {
-            return Err(Failure::new(
-                Code::RecoveredInPart,
-                format!("juicefs exited: {why}"),
-            ));
-        }
-        self.report(node, Problem::Failed(error.to_string()));
+        Ok(Problem::Failed(error.to_string()))
+    }
+
+    fn fail(&mut self, node: &Node, error: &io::Error) -> Result<(), Failure> {
+        let problem = self.problem_of(error)?;
+        self.report(node, problem);
         Ok(())
     }
 
     fn report(&mut self, node: &Node, problem: Problem) {
-        *match problem {
-            Problem::Contents(_) => &mut self.tally.lost,
-            Problem::Exists => &mut self.tally.conflicts,
-            Problem::Failed(_) => &mut self.tally.failed,
-        } += 1;
+        self.tally.add(&problem);
         (self.events)(Event::Problem(&node.path, &problem));
         if node.kind == Kind::Folder {
-            self.blocked.insert(node.inode, problem);
+            self.blocked.insert(node.path.clone(), problem);
         } else {
             (self.events)(Event::Progress(1, bytes_of(node)));
         }
     }
+}
+
+/// Identifies a folder in the destination. Its inode would not: it may have had several paths.
+fn digest_of(folder: &Node) -> u64 {
+    xxh3_64(folder.path.as_bytes())
 }

@@ -2,17 +2,24 @@
 //!
 //! A file is written in the work directory, read back, given its attributes, and only then renamed. So every name that exists is complete.
 //! Symbolic links in the destination are never followed, and folders there are never removed.
+//!
+//! No name of a complete file is ever removed: in a volume with a trash, it would still count as a link.
 
+use std::collections::HashMap;
 use std::ffi::OsStr;
 use std::fs::{self, File, Metadata, Permissions};
+use std::hash::Hash as _;
 use std::io::{self, ErrorKind};
 use std::ops::Range;
 use std::os::unix::ffi::OsStrExt as _;
-use std::os::unix::fs::{FileExt as _, MetadataExt as _, PermissionsExt as _, lchown, symlink};
+use std::os::unix::fs::{
+    FileExt as _, MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _, lchown, symlink,
+};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use pitr_volume::keys::{Attributes, FileTime, Kind};
+use pitr_volume::stand_in::Chunk;
 use rustix::fs::{
     AtFlags, CWD, FileType, Mode, RenameFlags, SeekFrom, Timespec, Timestamps, XattrFlags,
 };
@@ -33,18 +40,32 @@ pub(super) type ReadContents<'a> =
     &'a dyn Fn(&Range<u64>, &mut dyn FnMut(&[u8]) -> io::Result<()>) -> io::Result<()>;
 
 /// A file, folder, link or device, without its contents.
-pub(super) struct Inode {
+pub(crate) struct Inode {
     pub number: u64,
     pub attributes: Attributes,
     pub extended: ExtendedAttributes,
     /// The rest of a file consists of holes.
     pub data: Vec<Range<u64>>,
+    /// The slices of a file.
+    pub chunks: Vec<Chunk>,
     /// Where a symbolic link leads.
     pub target: Vec<u8>,
 }
 
+impl Inode {
+    /// Is equal at two points in time if one local file can stand for the inode at both.
+    pub(super) fn version(&self) -> u128 {
+        let (attributes, mut digest) = (&self.attributes, Xxh3::new());
+        let modified = (attributes.modified.seconds, attributes.modified.nanoseconds);
+        let access = (attributes.mode, attributes.uid, attributes.gid);
+        (self.number, attributes.length, modified, access).hash(&mut digest);
+        (&self.extended, &self.chunks).hash(&mut digest);
+        digest.digest128()
+    }
+}
+
 /// What became of a name.
-pub(super) enum Placed {
+pub(crate) enum Placed {
     /// The field is false if [`set_attributes`] could not set all of them.
     Copied(bool),
     Unchanged(bool),
@@ -53,67 +74,111 @@ pub(super) enum Placed {
 }
 
 /// Where files are prepared, and what may be replaced.
-pub(super) struct Destination {
-    pub work: PathBuf,
-    pub written: Arc<InodeList>,
-    pub overwrites: bool,
+pub(crate) struct Destination {
+    work: PathBuf,
+    overwrites: bool,
+    written: Option<Arc<InodeList>>,
+    /// For each [`Inode::version`] with several names, the one to which the others are linked, and its local inode.
+    first_names: Mutex<HashMap<u128, (PathBuf, u64)>>,
 }
 
 impl Destination {
+    /// `work`: a directory for incomplete files, on the file system of the paths. `overwrites`: a file that differs is replaced.
+    pub fn new(work: &Path, overwrites: bool) -> Self {
+        Destination {
+            work: work.to_owned(),
+            overwrites,
+            written: None,
+            first_names: Mutex::default(),
+        }
+    }
+
+    /// Records the files that are written, so that a later run need not compare them.
+    pub(super) fn recording(self, written: Arc<InodeList>) -> Self {
+        Destination {
+            written: Some(written),
+            ..self
+        }
+    }
+
     /// Gives an inode one of its names. The names of one inode must not be placed at the same time.
-    pub fn place(
+    pub(super) fn place(
         &self,
         inode: &Inode,
         path: &Path,
         contents: ReadContents<'_>,
     ) -> io::Result<Placed> {
-        let complete = self.work.join(inode.number.to_string());
-        let is_linked = inode.attributes.links > 1;
-        let staged = if is_linked {
-            metadata_of(&complete)?.filter(|staged| has_size_and_time(inode, staged))
-        } else {
-            None
+        let version = inode.version();
+        let first = self.first_name(version, inode)?;
+        let is_first = |file: &Metadata| first.as_ref().is_some_and(|(_, ino)| *ino == file.ino());
+        let remember = |ino: u64| {
+            if inode.attributes.links > 1 && first.is_none() {
+                self.first_names().insert(version, (path.to_owned(), ino));
+            }
         };
         if let Some(existing) = metadata_of(path)? {
-            let is_staged = staged
-                .as_ref()
-                .is_some_and(|staged| staged.ino() == existing.ino());
             // With the same contents in another inode, it is not the link that it was.
-            let is_relinked = self.overwrites && staged.is_some() && !is_staged;
-            if is_staged || !is_relinked && self.is_same(inode, path, &existing, contents)? {
+            let is_relinked = self.overwrites && first.is_some();
+            if is_first(&existing)
+                || !is_relinked && self.is_same(inode, path, &existing, contents)?
+            {
                 let has_attributes = !self.overwrites || set_attributes(path, inode)?;
-                if is_linked && staged.is_none() {
-                    relink(path, &complete)?;
-                }
+                remember(existing.ino());
                 return Ok(Placed::Unchanged(has_attributes));
             }
             if existing.is_dir() || !self.overwrites {
                 return Ok(Placed::Conflict);
             }
         }
-        let part = complete.with_extension("part");
-        if metadata_of(&part)?.is_some() {
-            fs::remove_file(&part)?;
-        }
-        let mut has_attributes = true;
-        if staged.is_some() {
-            fs::hard_link(&complete, &part)?;
-        } else {
-            create(&part, inode, contents)?;
-            has_attributes = set_attributes(&part, inode)?;
-            self.written.add(fs::symlink_metadata(&part)?.ino())?;
-            if is_linked {
-                has_attributes &= relink(&part, &complete)?;
+        let part = self.work.join(format!("{version:032x}.part"));
+        // An interrupted run may have left the link, or an incomplete file.
+        let left = metadata_of(&part)?;
+        let mut is_linked = left.as_ref().is_some_and(is_first);
+        if !is_linked {
+            if left.is_some() {
+                fs::remove_file(&part)?;
+            }
+            if let Some((name, _)) = &first {
+                is_linked = link(name, &part)?;
             }
         }
-        match self.rename(&part, path) {
-            Err(error) if error.kind() == ErrorKind::AlreadyExists => Ok(Placed::Conflict),
-            renamed => renamed.map(|()| Placed::Copied(has_attributes)),
+        let (mut has_attributes, mut created) = (true, None);
+        if !is_linked {
+            let ino = create(&part, inode, contents)?.ino();
+            has_attributes = set_attributes(&part, inode)?;
+            if let Some(written) = &self.written {
+                written.add(ino)?;
+            }
+            created = Some(ino);
         }
+        match self.rename(&part, path) {
+            Err(error) if error.kind() == ErrorKind::AlreadyExists => return Ok(Placed::Conflict),
+            renamed => renamed?,
+        }
+        if let Some(ino) = created {
+            remember(ino);
+        }
+        Ok(Placed::Copied(has_attributes))
+    }
+
+    /// Returns the name to which the others are linked, unless its file has changed since.
+    fn first_name(&self, version: u128, inode: &Inode) -> io::Result<Option<(PathBuf, u64)>> {
+        let Some((path, ino)) = self.first_names().get(&version).cloned() else {
+            return Ok(None);
+        };
+        let is_unchanged = metadata_of(&path)?
+            .is_some_and(|file| file.ino() == ino && has_size_and_time(inode, &file));
+        Ok(is_unchanged.then_some((path, ino)))
+    }
+
+    fn first_names(&self) -> MutexGuard<'_, HashMap<u128, (PathBuf, u64)>> {
+        self.first_names
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Makes room for a folder. Returns whether it has to be created; `None` if something else is in the way.
-    pub fn prepare_folder(&self, path: &Path) -> io::Result<Option<bool>> {
+    pub(super) fn prepare_folder(&self, path: &Path) -> io::Result<Option<bool>> {
         match metadata_of(path)? {
             None => Ok(Some(true)),
             Some(existing) if existing.is_dir() => Ok(Some(false)),
@@ -130,6 +195,7 @@ impl Destination {
         contents: ReadContents<'_>,
     ) -> io::Result<bool> {
         let attributes = &inode.attributes;
+        let was_written = |list: &InodeList| list.earlier.contains(&existing.ino());
         if existing.mode() & TYPE_BITS != attributes.file_type {
             return Ok(false);
         }
@@ -137,7 +203,7 @@ impl Destination {
             Kind::Link => Ok(fs::read_link(path)?.as_os_str().as_bytes() == inode.target),
             Kind::File if existing.len() != attributes.length => Ok(false),
             Kind::File
-                if self.written.earlier.contains(&existing.ino())
+                if self.written.as_deref().is_some_and(was_written)
                     && has_size_and_time(inode, existing) =>
             {
                 Ok(true)
@@ -178,14 +244,6 @@ fn has_size_and_time(inode: &Inode, file: &Metadata) -> bool {
         && (inode.attributes.kind != Kind::File || file.len() == inode.attributes.length)
 }
 
-/// Gives a file a name in the work directory, which another one may have.
-fn relink(file: &Path, name: &Path) -> io::Result<bool> {
-    if metadata_of(name)?.is_some() {
-        fs::remove_file(name)?;
-    }
-    link(file, name)
-}
-
 /// Returns false if the file system has no hard links. Each name then gets a copy.
 fn link(file: &Path, name: &Path) -> io::Result<bool> {
     is_permitted(fs::hard_link(file, name))
@@ -212,12 +270,18 @@ fn metadata_of(path: &Path) -> io::Result<Option<Metadata>> {
     }
 }
 
-fn create(path: &Path, inode: &Inode, contents: ReadContents<'_>) -> io::Result<()> {
+/// Creates a file, link or device, and checks it against the archive.
+fn create(path: &Path, inode: &Inode, contents: ReadContents<'_>) -> io::Result<Metadata> {
     let attributes = &inode.attributes;
     match attributes.kind {
-        Kind::Link => symlink(OsStr::from_bytes(&inode.target), path),
+        Kind::Link => symlink(OsStr::from_bytes(&inode.target), path)?,
         Kind::File => {
-            let file = File::create_new(path)?;
+            // Nobody else may open it before it has its permissions.
+            let file = File::options()
+                .write(true)
+                .create_new(true)
+                .mode(0o600)
+                .open(path)?;
             let mut end = 0;
             let write = |offset: u64, bytes: &[u8]| {
                 // Zeros stay a hole.
@@ -237,19 +301,22 @@ fn create(path: &Path, inode: &Inode, contents: ReadContents<'_>) -> io::Result<
                     "the data read back from the destination differs from the data written",
                 ));
             }
-            Ok(())
         }
         Kind::Folder | Kind::Special => {
             let kind = FileType::from_raw_mode(attributes.file_type);
-            Ok(rustix::fs::mknodat(
-                CWD,
-                path,
-                kind,
-                Mode::RUSR | Mode::WUSR,
-                attributes.device.into(),
-            )?)
+            let mode = Mode::RUSR | Mode::WUSR;
+            rustix::fs::mknodat(CWD, path, kind, mode, attributes.device.into())?;
         }
     }
+    let created = fs::symlink_metadata(path)?;
+    if attributes.kind == Kind::File && created.len() != attributes.length {
+        return Err(io::Error::other(format!(
+            "the destination has {} bytes, but the archive records {}",
+            created.len(),
+            attributes.length
+        )));
+    }
+    Ok(created)
 }
 
 /// Passes contents and their offsets to `write`, checks their length, and returns their digest.
@@ -316,7 +383,7 @@ fn read_part(file: &File, range: Range<u64>) -> io::Result<Vec<u8>> {
 }
 
 /// Sets owner, extended attributes, mode and times. Returns false if this user or this file system cannot set one of them.
-pub(super) fn set_attributes(path: &Path, inode: &Inode) -> io::Result<bool> {
+pub(crate) fn set_attributes(path: &Path, inode: &Inode) -> io::Result<bool> {
     let attributes = &inode.attributes;
     let has_owner = lchown(path, Some(attributes.uid), Some(attributes.gid)).is_ok();
     let mut is_complete = has_owner;

@@ -1,4 +1,4 @@
-//! What `--to` means for a folder and for a single file.
+//! What `--to` means for a single folder or file, and for several paths.
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
@@ -10,7 +10,7 @@ use super::Request;
 pub(super) struct Location {
     /// Gets the work directory.
     pub dir: PathBuf,
-    /// The folder or file itself.
+    /// The single folder or file itself. With several paths, it stands for the root of the volume.
     pub top: PathBuf,
 }
 
@@ -19,9 +19,9 @@ impl Location {
     pub fn of(request: &Request, is_folder: bool) -> Self {
         let to = &request.destination;
         let Some(name) = request
-            .path
-            .names()
-            .pop()
+            .selection
+            .single()
+            .and_then(|path| path.names().pop())
             .filter(|_| !is_folder)
             .map(OsStr::from_bytes)
         else {

@@ -1,65 +1,72 @@
-//! Copies a folder of a JuiceFS volume, as it was at a point in time, into a directory.
+//! Copies folders and files of a JuiceFS volume, as they were at a point in time, into a directory.
 //!
-//! Names, attributes and links come from the archive. The contents come from the user's `juicefs` program, which reads a [`View`] of that
-//! time, so every storage, compression and encryption of JuiceFS works.
+//! Names, attributes, links and the lists of slices come from the archive. The user's `juicefs` program reads those slices from the bucket,
+//! so every storage, compression and encryption of JuiceFS works.
 //!
 //! | module | contents |
 //! |---|---|
-//! | `time` | finds the volume and the point in time |
+//! | `list` | reads a list of paths |
+//! | `opening` | finds the volume, and opens its log |
+//! | `time` | chooses the point in time, if none is given |
+//! | `selection` | finds what the paths and the pattern stood for |
 //! | `work_dir` | what a recovery keeps in its destination until it has ended |
-//! | `client` | runs `juicefs webdav` |
-//! | `copy` | walks the tree |
+//! | `availability` | checks the bucket, and shows deleted objects |
+//! | `copy` | walks the trees |
+//! | `reader` | copies given files, through `client`, which runs `juicefs webdav` |
 //! | `destination` | writes one file or folder |
 
+pub(crate) mod availability;
 mod certificates;
 mod client;
 mod copy;
-mod destination;
+pub(crate) mod destination;
+mod list;
 mod location;
+mod opening;
+mod permissions;
+pub(crate) mod reader;
+mod selection;
 mod time;
 mod work_dir;
 
-use std::collections::{BTreeSet, HashMap};
 use std::ffi::OsString;
-use std::net::{Ipv4Addr, TcpListener};
 use std::path::PathBuf;
 
-use pitr_failure::{Code, Exit, Failure, advice, command};
+use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
-use pitr_foundation::juicefs::range_of;
 use pitr_foundation::time::Point;
 use pitr_operations::past::Options;
-use pitr_operations::past::view::View;
-use pitr_timeline::{KeySelection, LogSource, Warning, When};
+use pitr_timeline::{LogSource, Warning};
 use pitr_volume::keys::Kind;
 use pitr_volume::path::VolumePath;
-use pitr_volume::ranges::setting_key;
 
-use self::certificates::Certificates;
-use self::client::Client;
+use self::availability::Availability;
 use self::copy::Copier;
+pub use self::list::{Listed, read_list};
 use self::location::Location;
+use self::opening::Opened;
+use self::reader::Reader;
+use self::selection::Selected;
+pub use self::selection::Selection;
 use self::work_dir::{Identity, WorkDir};
-use crate::contents::check::{BucketOptions, Contents, State};
-use crate::contents::hide::hide_unused;
-use crate::contents::undelete::undelete;
-use crate::deleted_folder::DeletedFolder;
+use crate::bursts::Choice;
+use crate::contents::check::{BucketOptions, State};
 use crate::diff::Differences;
-use crate::model::tree::{Node, Tree};
+use crate::model::tree::Tree;
 
 /// What is recovered, and how.
 pub struct Request {
-    /// The archive up to its end, twice: for the metadata and for the view, so that each has its own memory.
-    pub sources: [LogSource; 2],
+    /// The archive up to its end.
+    pub source: LogSource,
     /// How it is read.
     pub options: Options,
     /// The volume; `None` if the archive has only one.
     pub volume: Option<String>,
-    /// The folder or file.
-    pub path: VolumePath,
-    /// The point in time; `None` for the one before the largest recent deletion.
+    /// The folders and files.
+    pub selection: Selection,
+    /// The point in time, also for listed paths that have their own; `None` for the one before the accident.
     pub at: Option<Point>,
-    /// The directory that becomes the folder, or that gets the file; or the file itself.
+    /// The directory that becomes the folder, or that gets the file; or the file itself. With several paths, it stands for the root.
     pub destination: PathBuf,
     /// Replace files that are there and differ.
     pub overwrites: bool,
@@ -73,12 +80,14 @@ pub struct Request {
 
 /// What happens during a recovery, for the caller to show.
 pub enum Event<'a> {
-    /// The point in time was found: the deletion after it, and other candidates.
-    Found(&'a DeletedFolder, &'a [DeletedFolder]),
+    /// The point in time was chosen, for a volume and these typed paths. The warnings of the choice follow as events.
+    Found(&'a str, &'a [VolumePath], &'a Choice),
     /// A recovery that was interrupted continues.
     Resuming(Ts),
     /// Something that the user has to know.
     Warning(&'a str),
+    /// How a path was understood.
+    Note(&'a str),
     /// So many deleted objects were shown again.
     Undeleted(u64),
     /// Copying begins: names other than folders, and their bytes.
@@ -98,6 +107,10 @@ pub enum Problem {
     Exists,
     /// Reading or writing failed.
     Failed(String),
+    /// One of several paths did not exist, or is ambiguous.
+    NotFound(String),
+    /// The path is listed with this point in time, and with a later one, which is recovered.
+    Superseded(Ts),
 }
 
 /// What became of the names.
@@ -119,14 +132,37 @@ pub struct Tally {
     pub conflicts: u64,
     /// See [`Problem::Failed`].
     pub failed: u64,
+    /// See [`Problem::NotFound`].
+    pub not_found: u64,
+    /// See [`Problem::Superseded`].
+    pub superseded: u64,
+}
+
+impl Tally {
+    /// Names that were not recovered.
+    pub fn missing(&self) -> u64 {
+        self.lost + self.conflicts + self.failed + self.not_found + self.superseded
+    }
+
+    fn add(&mut self, problem: &Problem) {
+        *match problem {
+            Problem::Contents(_) => &mut self.lost,
+            Problem::Exists => &mut self.conflicts,
+            Problem::Failed(_) => &mut self.failed,
+            Problem::NotFound(_) => &mut self.not_found,
+            Problem::Superseded(_) => &mut self.superseded,
+        } += 1;
+    }
 }
 
 /// A recovery that has looked at every name.
 pub struct Recovered {
     /// The volume.
     pub volume: String,
-    /// The point in time.
+    /// The point in time; the earliest one, if there are several.
     pub at: Ts,
+    /// The latest point in time of a path.
+    pub last_at: Ts,
     /// Where the folder or file is now.
     pub path: PathBuf,
     /// What became of the names.
@@ -140,9 +176,11 @@ impl Recovered {
             lost,
             conflicts,
             failed,
+            not_found,
+            superseded,
             ..
         } = self.tally;
-        let code = match (failed, lost, conflicts) {
+        let code = match (failed + not_found + superseded, lost, conflicts) {
             (0, 0, 0) => return Ok(()),
             (0, 0, _) => Code::FilesInTheWay,
             (0, ..) => Code::ContentsMissing,
@@ -152,6 +190,8 @@ impl Recovered {
             (lost, "without contents"),
             (conflicts, "with another file in the way"),
             (failed, "failed"),
+            (not_found, "not found"),
+            (superseded, "listed again with a later time"),
         ];
         let counts: Vec<_> = counts
             .iter()
@@ -164,6 +204,10 @@ impl Recovered {
                 "retrieve `archived` objects, or restore `lost` ones from a copy of the bucket, and run the command \
                  again. `--accept-newer-objects` copies `replaced` files, which may have wrong contents",
             ),
+            _ if not_found > 0 => failure.effect("the other files were recovered").action(selection::NOT_FOUND_ADVICE),
+            _ if superseded > 0 => failure
+                .effect("the latest listed version of each path was recovered")
+                .action("recover each earlier version into another directory, with its `--at`"),
             _ => failure,
         })
     }
@@ -172,7 +216,7 @@ impl Recovered {
 /// Runs a recovery. After an error or an interruption, the same request continues it.
 pub async fn run(request: &Request, events: &dyn Fn(Event<'_>)) -> Result<Recovered, Failure> {
     let begun = begun_recovery(request)?;
-    let (volume, log) = time::find(request, begun.as_ref(), events).await?;
+    let Opened { volume, at, log } = opening::open(request, begun.as_ref(), events).await?;
     for warning in log
         .warnings()
         .iter()
@@ -180,26 +224,15 @@ pub async fn run(request: &Request, events: &dyn Fn(Event<'_>)) -> Result<Recove
     {
         events(Event::Warning(&warning.to_string()));
     }
-    let recovery = Recovery {
-        tree: Tree::new(log.data(), &volume, log.moments()[0]),
-        log: &log,
-        request,
-        events,
-    };
-    let (tally, path) = log.data().while_read(recovery.run()).await?;
-    let at = log.moments()[0];
-    let files = tally.copied + tally.unchanged + tally.lost + tally.conflicts + tally.failed;
-    if files == 0 && request.at.is_some() {
+    let recovering = recover(request, &log, &volume, at, events);
+    let recovered = log.data().while_read(recovering).await?;
+    let tally = &recovered.tally;
+    if tally.copied + tally.unchanged + tally.missing() == 0 && request.at.is_some() {
         events(Event::Warning(
             "the folder had no files at that point in time; without `--at`, the time before their deletion is used",
         ));
     }
-    Ok(Recovered {
-        volume,
-        at,
-        path,
-        tally,
-    })
+    Ok(recovered)
 }
 
 /// Returns the interrupted recovery. Whether the path is a folder depends on the point in time, which is not known yet.
@@ -210,171 +243,60 @@ fn begun_recovery(request: &Request) -> Result<Option<Identity>, Failure> {
     }
     Ok(WorkDir::identity_in(&dir)
         .unwrap_or_default()
-        .filter(|begun| begun.path == request.path.to_string()))
+        .filter(|begun| begun.has_selection(&Identity::selection_of(request))))
 }
 
-struct Recovery<'a> {
-    request: &'a Request,
-    log: &'a Differences,
-    tree: Tree<'a>,
-    events: &'a dyn Fn(Event<'_>),
+/// `at`: the point in time of the paths that have none of their own.
+async fn recover(
+    request: &Request,
+    log: &Differences,
+    volume: &str,
+    at: Ts,
+    events: &dyn Fn(Event<'_>),
+) -> Result<Recovered, Failure> {
+    let (tree, warn) = (Tree::new(log.data(), volume, at), |text: &str| {
+        events(Event::Warning(text))
+    });
+    let selected = Selected::find(request, log, &tree, at, events).await?;
+    let tops = selected.forest.tops();
+    let [first, last] = [tops.first(), tops.last()].map(|top| top.map_or(at, |(at, _)| *at));
+    let is_folder = tops.iter().any(|(_, top)| top.kind == Kind::Folder);
+    let location = Location::of(request, is_folder);
+    // Before anything is changed, so that a missing program leaves nothing behind.
+    let mut reader = Reader::start(log, volume, first, &request.juicefs, request.threads).await?;
+    let work = WorkDir::open(&location.dir, &Identity::of(request, volume, at))?;
+    let (files, shown_for) = (selected.forest.clone(), work.reader().to_owned());
+    let mut availability = Availability::check(log, volume, files, &request.bucket, &warn).await?;
+    let objects = availability.undelete(&shown_for, &warn).await?;
+    if objects > 0 {
+        events(Event::Undeleted(objects));
+    }
+    let (names, bytes) = measure(&selected, &tree).await?;
+    events(Event::Copying(names, bytes));
+    let mut copier = Copier::new(request, &tree, &selected, &location, work, events);
+    copier.copy(&mut reader, &availability.unusable).await?;
+    availability.hide(&shown_for, &warn).await;
+    let mut tally = copier.finish().await?;
+    for problem in &selected.problems {
+        tally.add(problem);
+    }
+    Ok(Recovered {
+        volume: volume.to_owned(),
+        at: first,
+        last_at: last,
+        path: location.top,
+        tally,
+    })
 }
 
-impl Recovery<'_> {
-    async fn run(&self) -> Result<(Tally, PathBuf), Failure> {
-        let Recovery {
-            request,
-            log,
-            tree,
-            events,
-        } = self;
-        let [at, latest] = log.moments();
-        let setting = tree.setting_for(latest).await?;
-        let top = tree.require(&request.path).await?;
-        let (location, scratch) = (
-            Location::of(request, top.kind == Kind::Folder),
-            log.data().scratch_dir(),
-        );
-        let certificates = Certificates::create(scratch)
-            .map_err(|error| Failure::of_path(Code::BadTempDir, scratch, error))?;
-        let view = self.open_view(setting).await?;
-        let cannot_listen = |error| Failure::from_error(Code::CannotListen, &error);
-        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).map_err(cannot_listen)?;
-        listener.set_nonblocking(true).map_err(cannot_listen)?;
-        let address = listener.local_addr().map_err(cannot_listen)?;
-        let recovering = async {
-            // Before anything is changed, so that a missing program leaves nothing behind.
-            let client = Client::start(
-                &request.juicefs,
-                address,
-                tree.volume(),
-                certificates.parameters(),
-                scratch,
-            )
-            .await?;
-            let work = WorkDir::open(&location.dir, &Identity::of(request, tree.volume(), at))?;
-            let (contents, unusable) = self.prepare_contents(work.reader()).await?;
-            let (names, bytes) = self.measure(&top).await?;
-            events(Event::Copying(names, bytes));
-            let reader = work.reader().to_owned();
-            let mut copier = Copier::new(request, tree, &top, work, client, *events);
-            copier.copy(&unusable).await?;
-            if let Some(contents) = &contents {
-                self.hide(contents, &reader).await;
-            }
-            Ok((copier.finish().await?, location.top.clone()))
-        };
-        tokio::select! {
-            tally = recovering => tally,
-            served = view.serve(listener, None, &certificates.security) => {
-                served.and(Err(Failure::new(Code::Internal, "the view of the archive has stopped")))
-            }
+/// Counts the names other than folders, and their bytes.
+async fn measure(selected: &Selected, tree: &Tree<'_>) -> Result<(u64, u64), Failure> {
+    let (mut walk, mut names, mut bytes) = (selected.forest.walk(tree), 0, 0);
+    while let Some((_, nodes)) = walk.next().await? {
+        for node in nodes.iter().filter(|node| node.kind != Kind::Folder) {
+            names += 1;
+            bytes += reader::bytes_of(node);
         }
     }
-
-    async fn open_view(&self, setting: Vec<u8>) -> Result<View, Failure> {
-        let volume = self.tree.volume();
-        let source = LogSource {
-            keys: KeySelection::of(vec![range_of(volume)]),
-            when: When::at(self.log.moments()[0]),
-            ..self.request.sources[1].clone()
-        };
-        let mut view = View::open(source, self.request.options.clone()).await?;
-        view.replace(&setting_key(volume), setting);
-        Ok(view)
-    }
-
-    /// Shows hidden objects. Returns the bucket if it could be read, and the inodes whose contents cannot be copied.
-    async fn prepare_contents(
-        &self,
-        reader: &str,
-    ) -> Result<(Option<Contents<'_>>, HashMap<u64, State>), Failure> {
-        let Recovery {
-            request,
-            log,
-            tree,
-            events,
-        } = self;
-        let checking = async {
-            let contents =
-                Contents::open(log, tree.volume(), &request.path, &request.bucket).await?;
-            let (mut unusable, mut check) = (HashMap::new(), contents.check());
-            while let Some(files) = check.next().await? {
-                unusable.extend(
-                    files
-                        .iter()
-                        .filter(|file| file.state > State::Endangered)
-                        .map(|file| (file.inode, file.state)),
-                );
-            }
-            Ok::<_, Failure>((contents, unusable))
-        };
-        let (contents, mut unusable) = match checking.await {
-            // JuiceFS knows more kinds of storage, and needs fewer permissions.
-            Err(failure) if failure.code == Code::UnknownBucket || failure.exit() == Exit::Auth => {
-                let why = failure.one_line();
-                events(Event::Warning(&format!(
-                    "the bucket was not checked for deleted or replaced objects: {why}"
-                )));
-                return Ok((None, HashMap::new()));
-            }
-            checked => checked?,
-        };
-        if unusable.values().any(|state| *state == State::Hidden) {
-            match undelete(&contents, Some(reader)).await {
-                Ok(shown) => {
-                    events(Event::Undeleted(shown.objects));
-                    unusable.retain(|_, state| *state != State::Hidden);
-                }
-                Err(failure) if failure.exit() == Exit::Auth => {
-                    events(Event::Warning(&format!(
-                        "cannot undelete objects: {}",
-                        failure.one_line()
-                    )));
-                }
-                Err(failure) => return Err(failure),
-            }
-        }
-        Ok((Some(contents), unusable))
-    }
-
-    /// Counts the names other than folders, and their bytes.
-    async fn measure(&self, top: &Node) -> Result<(u64, u64), Failure> {
-        let (mut walk, mut names, mut bytes) = (self.tree.walk(top.clone()), 0, 0);
-        while let Some(nodes) = walk.next().await? {
-            for node in nodes.iter().filter(|node| node.kind != Kind::Folder) {
-                names += 1;
-                bytes += copy::bytes_of(node);
-            }
-        }
-        Ok((names, bytes))
-    }
-
-    /// Hides what this recovery has shown, except for what the volume uses at the end of the archive. Objects that stay do no harm.
-    async fn hide(&self, contents: &Contents<'_>, reader: &str) {
-        let latest = self.tree.at(self.log.moments()[1]);
-        let used_among = async |asked: &BTreeSet<u64>| {
-            Ok(latest
-                .users_of(asked)
-                .await?
-                .into_values()
-                .flatten()
-                .collect())
-        };
-        if let Err(failure) = hide_unused(
-            contents.bucket(),
-            None,
-            &|copy| copy == Some(reader),
-            used_among,
-        )
-        .await
-        {
-            let (why, volume) = (failure.one_line(), latest.volume());
-            (self.events)(Event::Warning(&advice![
-                "undeleted objects may remain in the bucket ({why}): ",
-                command!["volumes hide", Cluster, "--volume {volume}"],
-                " hides them"
-            ]));
-        }
-    }
+    Ok((names, bytes))
 }

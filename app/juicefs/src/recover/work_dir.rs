@@ -3,10 +3,9 @@
 //! | file | contents |
 //! |---|---|
 //! | `recovery.json` | the [`Identity`], so that a recovery never continues with another point in time |
-//! | `folders` | the inodes in the volume of the folders that it has created. They get their attributes at the end |
+//! | `folders` | digests of the paths of the folders that it has created, which get their attributes at the end. Earlier versions wrote their inodes |
 //! | `files` | the inodes in the destination of the files that it has written. They are not compared again |
-//! | `INODE.part` | a file that is being written |
-//! | `INODE` | a complete file, to which its other names are linked |
+//! | `*.part` | a file that is being written |
 
 use std::collections::HashSet;
 use std::fs::{self, DirBuilder, File, TryLockError};
@@ -18,11 +17,12 @@ use std::sync::Arc;
 use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
 use pitr_foundation::{json, time};
+use pitr_volume::path::VolumePath;
 use serde::{Deserialize, Serialize};
 
 use super::Request;
 use crate::contents::records::recovery_reader;
-use crate::model::events::RECOVERY_FOLDER as NAME;
+use crate::model::RECOVERY_FOLDER as NAME;
 
 const IDENTITY: &str = "recovery.json";
 const FOLDERS: &str = "folders";
@@ -33,7 +33,8 @@ const FILES: &str = "files";
 pub(super) struct Identity {
     archive: String,
     pub volume: String,
-    pub path: String,
+    /// The single path, or a digest of several.
+    path: String,
     pub at: u64,
     /// The name under which the objects are recorded that it shows again.
     reader: String,
@@ -42,12 +43,21 @@ pub(super) struct Identity {
 impl Identity {
     pub fn of(request: &Request, volume: &str, at: Ts) -> Self {
         Identity {
-            archive: request.sources[0].timeline.storage().uri(),
+            archive: request.source.timeline.storage().uri(),
             volume: volume.to_owned(),
-            path: request.path.to_string(),
+            path: Self::selection_of(request),
             at: at.get(),
             reader: recovery_reader(),
         }
+    }
+
+    pub fn selection_of(request: &Request) -> String {
+        request.selection.identity(request.at.is_none())
+    }
+
+    /// Earlier versions escaped fewer characters of a path.
+    pub fn has_selection(&self, selection: &str) -> bool {
+        VolumePath::parse(self.path.as_bytes()) == VolumePath::parse(selection.as_bytes())
     }
 
     pub fn refuse_other(&self, asked: &Identity, destination: &Path) -> Result<(), Failure> {
@@ -58,16 +68,25 @@ impl Identity {
             at,
             ..
         } = self;
-        if (archive, volume, path, at) == (&asked.archive, &asked.volume, &asked.path, &asked.at) {
+        if (archive, volume, at) == (&asked.archive, &asked.volume, &asked.at)
+            && self.has_selection(&asked.path)
+        {
             return Ok(());
         }
         let what = format!(
             "another recovery was interrupted here: {volume}:{path} from {archive}, at {}",
             time::line(Ts::new(*at))
         );
+        let same = if path.starts_with('/') {
+            format!("`--at {at}`")
+        } else {
+            "the same paths, pattern and times".to_owned()
+        };
         Err(Failure::of_path(Code::FilesInTheWay, destination, what)
             .effect("nothing was changed")
-            .action(format!("resume it with `--at {at}`, choose another destination, or delete {NAME} from this one")))
+            .action(format!(
+                "resume it with {same}, choose another destination, or delete {NAME} from this one"
+            )))
     }
 }
 

@@ -4,6 +4,7 @@
 //! | module | |
 //! |---|---|
 //! | [`view`] | a read-only cluster of a moment, for clients of TiKV |
+//! | [`staged_view`] | a read-only cluster with only the keys that its owner stages |
 //! | [`scan`] | keys and values of one moment or two |
 //! | [`history`] | every version of a key |
 
@@ -12,6 +13,7 @@ mod index_cache;
 mod partition_cache;
 mod partition_states;
 pub mod scan;
+pub mod staged_view;
 pub mod view;
 
 use std::convert::Infallible;

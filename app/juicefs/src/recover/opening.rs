@@ -1,0 +1,116 @@
+//! Finds the volume of a recovery, and opens its log once for all paths.
+
+use pitr_failure::Failure;
+use pitr_format::Ts;
+use pitr_foundation::juicefs::range_of;
+use pitr_foundation::time::Point;
+use pitr_operations::past::{Access, PastData};
+use pitr_restore_worker::restore::Versions;
+use pitr_timeline::{KeySelection, LogSource, When};
+
+use super::selection::Mounts;
+use super::work_dir::Identity;
+use super::{Event, Request, time};
+use crate::diff::Differences;
+use crate::model::tree::Tree;
+use crate::model::{mounts, volumes};
+use crate::search::Archived;
+
+/// The log of a volume, from the earliest point in time of a path on.
+pub(super) struct Opened {
+    pub volume: String,
+    /// The point in time of the paths that have none of their own.
+    pub at: Ts,
+    pub log: Differences,
+}
+
+/// `begun`: the recovery that was interrupted in the destination.
+pub(super) async fn open(
+    request: &Request,
+    begun: Option<&Identity>,
+    events: &dyn Fn(Event<'_>),
+) -> Result<Opened, Failure> {
+    let when = When {
+        point: request.at.clone(),
+        ..request.source.when
+    };
+    let volume = match request.volume.as_ref().or(begun.map(|begun| &begun.volume)) {
+        Some(volume) => volume.clone(),
+        None => {
+            let source = LogSource {
+                when: when.clone(),
+                ..request.source.clone()
+            };
+            volumes::only(source, &request.options).await?
+        }
+    };
+    let source = LogSource {
+        keys: KeySelection::of(vec![range_of(&volume)]),
+        ..request.source.clone()
+    };
+    let selection = &request.selection;
+    let own_times = || selection.own_times().filter(|_| request.at.is_none());
+    let at = if request.at.is_some() {
+        let timeline = &source.timeline;
+        let choice = timeline.choice_for(&when, &source.keys, &source.policy);
+        choice.await?.restored
+    } else if let Some(begun) = begun {
+        Ts::new(begun.at)
+    } else if let Some(first) = own_times().min().filter(|_| !selection.needs_time()) {
+        first
+    } else {
+        let mounts = mounts_of(request, &source, &volume).await?;
+        let paths = selection.paths_without_time(&mounts);
+        time::search(request, &source, &volume, &paths, events).await?
+    };
+    if let Some(begun) = begun {
+        begun.refuse_other(&Identity::of(request, &volume, at), &request.destination)?;
+        events(Event::Resuming(at));
+    }
+    let (first, last) = (own_times().fold(at, Ts::min), own_times().fold(at, Ts::max));
+    let open =
+        async |source| Differences::open(source, &Point::Tso(first), request.options.clone()).await;
+    let mut opened = open(source.clone()).await;
+    // A new snapshot is ahead of the log.
+    if opened.is_err()
+        && let Ok(archived) = Archived::read(&source).await
+        && archived.unflushed().is_some()
+        && archived.end >= last
+    {
+        opened = open(LogSource {
+            when: When::at(archived.end),
+            ..source.clone()
+        })
+        .await;
+    }
+    let log = match opened {
+        Ok(log) => log,
+        // The later log only supplies newer settings.
+        Err(later) => {
+            let log = open(LogSource {
+                when: When::at(last),
+                ..source
+            })
+            .await?;
+            events(Event::Warning(&format!(
+                "the archive cannot be read to its end, so the settings of that time are used: {}",
+                later.what
+            )));
+            log
+        }
+    };
+    Ok(Opened { volume, at, log })
+}
+
+/// Only the settings of the volume identify its mounts. They are looked up only if a path lies in any mount of JuiceFS.
+async fn mounts_of(request: &Request, source: &LogSource, volume: &str) -> Result<Mounts, Failure> {
+    if !request.selection.has_path_in(mounts::points()) {
+        return Ok(Mounts::default());
+    }
+    let options = request.options.clone().with_access(Access::Lookups);
+    let data = PastData::open(source.clone(), Versions::Newest, options).await?;
+    let latest = data.plan().restored;
+    let tree = Tree::new(&data, volume, latest);
+    let setting = data.while_read(tree.setting_for(latest)).await?;
+    Ok(Mounts::of(&setting).await)
+}
