@@ -3,6 +3,8 @@
 //! For proofs and tests, on an engine that nobody writes to: values of the default column family
 //! are read one by one, not from the scan's snapshot. Locks are not looked at.
 
+use std::ops::ControlFlow;
+
 use pitr_format::key::{DATA_PREFIX, data_key, decode_prefix, split_versioned};
 use pitr_format::visibility::Visibility;
 use pitr_format::write_cf::{WriteType, WriteView};
@@ -231,6 +233,78 @@ pub fn versions_of<'a, E: Engine + ?Sized>(
         });
         version.transpose()
     })
+}
+
+/// A version of a key, and the time in which a reader found it.
+#[derive(Clone, Copy, Debug)]
+pub struct VersionSpan<'a> {
+    /// The user key.
+    pub key: &'a [u8],
+    /// When it was committed.
+    pub committed: Ts,
+    /// When the next one was; [`Ts::MAX`] if the period has no later one.
+    pub until: Ts,
+    /// `None` for a deletion.
+    pub value: Option<&'a [u8]>,
+    /// The value that it replaced. It is not read for a version from before the period.
+    pub earlier: Option<&'a [u8]>,
+}
+
+/// Passes on every version in a range that a reader finds at some time of a period, in key order and the newest first, until `visit` stops.
+pub fn visit_versions(
+    engine: &dyn Engine,
+    range: &EncodedRange,
+    [from, to]: [Ts; 2],
+    visit: &mut dyn FnMut(&VersionSpan<'_>) -> ControlFlow<()>,
+) -> Result<ControlFlow<()>, BrowseError> {
+    let (mut encoded, mut key) = (Vec::new(), Vec::new());
+    // The version that waits for the one before it: its commit, its end and its value.
+    let mut newer: Option<(Ts, Ts, Option<Vec<u8>>)> = None;
+    let mut pass_on =
+        |key: &[u8], version: Option<(Ts, Ts, Option<Vec<u8>>)>, earlier: Option<&[u8]>| {
+            version.map_or(ControlFlow::Continue(()), |(committed, until, value)| {
+                visit(&VersionSpan {
+                    key,
+                    committed,
+                    until,
+                    value: value.as_deref(),
+                    earlier,
+                })
+            })
+        };
+    for record in records(engine, range) {
+        let record = record?;
+        if record.key() != encoded {
+            if pass_on(&key, newer.take(), None).is_break() {
+                return Ok(ControlFlow::Break(()));
+            }
+            key = record.user_key()?;
+            encoded.clear();
+            encoded.extend_from_slice(record.key());
+        }
+        let until = newer.as_ref().map_or(Ts::MAX, |(committed, ..)| *committed);
+        if record.committed > to || until <= from {
+            continue;
+        }
+        let write = record.write()?;
+        let is_present = match write.visibility(record.committed, to.min(until.prev())) {
+            Visibility::Undecided => continue,
+            visibility => visibility == Visibility::Present,
+        };
+        let value = match write.short_value {
+            Some(value) if is_present => Some(value.to_vec()),
+            _ => value_of(
+                engine,
+                &key,
+                &Version::new(write, record.committed, is_present),
+            )?,
+        };
+        if pass_on(&key, newer.take(), value.as_deref()).is_break() {
+            return Ok(ControlFlow::Break(()));
+        }
+        newer = Some((record.committed, until, value));
+    }
+    Ok(pass_on(&key, newer, None))
 }
 
 /// Iterator of [`keys_at`].

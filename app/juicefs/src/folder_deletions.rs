@@ -36,6 +36,8 @@ pub struct DeletedFolder {
     pub deleted: Ts,
     /// When the first thing in it was deleted.
     pub first: Ts,
+    /// Something was added to it after that, so no point in time has all that it lost.
+    pub was_written: bool,
 }
 
 impl DeletedFolder {
@@ -68,6 +70,8 @@ struct Volume {
     parents: HashMap<u64, (Ts, u64)>,
     /// When things in a folder were deleted: the first and last of each row without a long pause.
     deletions: HashMap<u64, BTreeMap<Ts, Ts>>,
+    /// When a name was last added to a folder.
+    additions: HashMap<u64, Ts>,
     /// All rows of all folders.
     rows: usize,
 }
@@ -121,12 +125,15 @@ impl FolderDeletions {
             let volume = self.volumes.get(path)?;
             let folder = *volume.deleted.get(deleted)?;
             let below = trees.entry(path).or_insert_with(|| volume.folders_below());
-            let first = volume.first_deletion(folder, below, *deleted);
+            let folders = subtree(folder, below);
+            let first = volume.first_deletion(&folders, *deleted);
+            let is_written = |folder: &u64| volume.additions.get(folder) > Some(&first);
             (first < *deleted).then(|| DeletedFolder {
                 volume: path.clone(),
                 name: String::from_utf8_lossy(name).into_owned(),
                 deleted: *deleted,
                 first,
+                was_written: folders.iter().any(is_written),
             })
         });
         let mut found: Vec<_> = found.collect();
@@ -147,7 +154,7 @@ impl FolderDeletions {
 
 impl Volume {
     fn facts(&self) -> usize {
-        self.deleted.len() + self.parents.len() + self.rows
+        self.deleted.len() + self.parents.len() + self.additions.len() + self.rows
     }
 
     fn add(&mut self, key: &Key<'_>, value: Option<&[u8]>, at: Ts) {
@@ -163,6 +170,10 @@ impl Volume {
                 if let Some((Kind::Folder, inode)) = keys::entry(value) {
                     self.deleted.insert(at, inode);
                 }
+            }
+            (Key::Entry { folder, .. }, Some(_)) => {
+                let newest = self.additions.entry(*folder).or_default();
+                *newest = at.max(*newest);
             }
             (Key::Usage { folder }, None) => {
                 self.deleted.insert(at, *folder);
@@ -190,8 +201,13 @@ impl Volume {
     }
 
     /// When the deletions in a folder, and in those below it, began that led to its own.
-    fn first_deletion(&self, folder: u64, below: &HashMap<u64, Vec<u64>>, deleted: Ts) -> Ts {
-        let mut rows = self.deletions_in(folder, below);
+    fn first_deletion(&self, folders: &BTreeSet<u64>, deleted: Ts) -> Ts {
+        let mut rows: Vec<_> = folders
+            .iter()
+            .filter_map(|folder| self.deletions.get(folder))
+            .flatten()
+            .map(|(first, last)| (*first, *last))
+            .collect();
         rows.retain(|(first, _)| *first <= deleted);
         rows.sort_by_key(|(_, last)| std::cmp::Reverse(*last));
         let mut begin = deleted;
@@ -203,20 +219,17 @@ impl Volume {
         }
         begin
     }
+}
 
-    /// Rows of deletions in a folder and in those below it.
-    fn deletions_in(&self, folder: u64, below: &HashMap<u64, Vec<u64>>) -> Vec<(Ts, Ts)> {
-        let (mut seen, mut next) = (BTreeSet::new(), vec![folder]);
-        let mut rows = Vec::new();
-        while let Some(inode) = next.pop() {
-            if seen.insert(inode) {
-                let deletions = self.deletions.get(&inode).into_iter().flatten();
-                rows.extend(deletions.map(|(first, last)| (*first, *last)));
-                next.extend(below.get(&inode).into_iter().flatten());
-            }
+/// A folder and those below it.
+fn subtree(folder: u64, below: &HashMap<u64, Vec<u64>>) -> BTreeSet<u64> {
+    let (mut seen, mut next) = (BTreeSet::new(), vec![folder]);
+    while let Some(inode) = next.pop() {
+        if seen.insert(inode) {
+            next.extend(below.get(&inode).into_iter().flatten());
         }
-        rows
     }
+    seen
 }
 
 /// Adds a moment to rows that have no long pause.
@@ -241,7 +254,7 @@ fn add_deletion(rows: &mut BTreeMap<Ts, Ts>, at: Ts) {
 }
 
 /// Whether deletions at these times may be of the same `rm -rf`.
-pub(super) fn is_near(earlier: Ts, later: Ts) -> bool {
+fn is_near(earlier: Ts, later: Ts) -> bool {
     later.physical_ms().saturating_sub(earlier.physical_ms()) <= LONGEST_PAUSE_MS
 }
 
@@ -338,6 +351,19 @@ mod tests {
         log.write(&key, None, seconds(90_000));
         log.write(&[b"U", &3u64.to_le_bytes()], None, seconds(90_000));
         assert_eq!(found(&log), [photos]);
+    }
+
+    #[test]
+    fn a_time_before_an_addition_does_not_have_all_of_the_folder() {
+        for (added, was_written) in [(5, false), (15, true)] {
+            let mut log = Log(FolderDeletions::with(b"photos".to_vec()));
+            log.unlink(3, ROOT, "temporary", seconds(10));
+            let key = [&b"A"[..], &3u64.to_le_bytes(), b"D", b"a.jpg"];
+            log.write(&key, Some(vec![1; 9]), seconds(added));
+            log.unlink(3, ROOT, "a.jpg", seconds(20));
+            log.rmdir(3, ROOT, "photos", seconds(21));
+            assert_eq!(log.0.found()[0].was_written, was_written);
+        }
     }
 
     #[test]

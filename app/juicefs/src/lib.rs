@@ -3,16 +3,16 @@
 //!
 //! | module | what it does |
 //! |---|---|
-//! | [`model`] | reads a volume: its tree, the paths of an inode, the objects of a file, the events between two times |
+//! | [`model`] | reads a volume: its tree, the paths of an inode, the objects of a file |
 //! | [`diff`] | what changed between two points in time |
 //! | [`search`] | paths by a pattern, and the versions of a path |
-//! | [`deleted_folder`] | when a deleted folder was last complete |
-//! | [`folder_deletions`] | an estimate of the same from single records of the log, for `archive find` |
+//! | [`bursts`] | bursts of destructive changes, and which of them is the accident |
+//! | [`folder_deletions`] | an estimate of when a deleted folder was last complete, from single records of the log, for `archive find` |
 //! | [`contents`] | checks the objects of files in the volume's bucket, and undeletes them |
 //! | [`recover`] | copies a folder of the past to a directory |
 
+pub mod bursts;
 pub mod contents;
-pub mod deleted_folder;
 pub mod diff;
 pub mod folder_deletions;
 pub mod model;

@@ -101,6 +101,11 @@ fn inode_key(volume: &str, inode: u64, rest: &[u8]) -> Vec<u8> {
     key_of(volume, &[b"A", &inode.to_le_bytes()[..], rest].concat()).into()
 }
 
+/// All keys of a file or folder.
+pub fn range_of_inode(volume: &str, inode: u64) -> KeyRange {
+    with_prefix(&inode_key(volume, inode, b""))
+}
+
 /// The key of [`Attributes`].
 pub fn attributes_key(volume: &str, inode: u64) -> Vec<u8> {
     inode_key(volume, inode, b"I")

@@ -124,6 +124,33 @@ pub fn visible(value: &[u8], index: u32, file_length: u64) -> Option<Vec<Extent>
     Some(visible)
 }
 
+/// What one commit has written to a chunk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Write {
+    /// The length of its slices, without holes.
+    pub bytes: u64,
+    /// It covers data that was visible before.
+    pub overwrites: bool,
+}
+
+/// Compares two consecutive values of a chunk; `None` if one is damaged. A compaction looks like an overwrite.
+pub fn write_between(before: &[u8], after: &[u8]) -> Option<Write> {
+    let added = extents(after.strip_prefix(before).unwrap_or(after))?;
+    let end = |extent: &Extent| extent.position.saturating_add(extent.length);
+    let covers = |earlier: &[Extent]| {
+        let overlap = |a: &Extent, b: &Extent| a.position < end(b) && b.position < end(a);
+        earlier
+            .iter()
+            .any(|old| added.iter().any(|new| overlap(old, new)))
+    };
+    let data = added.iter().filter(|extent| extent.slice.id != 0);
+    Some(Write {
+        bytes: data.map(|extent| u64::from(extent.length)).sum(),
+        // The first test is faster, and enough for an append.
+        overwrites: covers(&extents(before)?) && covers(&visible(before, 0, CHUNK_BYTES)?),
+    })
+}
+
 /// Returns the bytes of a file from the first to the last of the extents of a chunk.
 pub fn span(extents: &[Extent], index: u32) -> Option<Range<u64>> {
     let start = extents.iter().map(|extent| extent.position).min()?;
@@ -218,6 +245,21 @@ mod tests {
         assert_eq!(
             visible(&chunk(&[(0, 1, 4)]), 1, CHUNK_BYTES),
             Some(Vec::new())
+        );
+    }
+
+    #[test]
+    fn only_a_write_over_visible_data_overwrites() {
+        let last_write = |writes: &[(u32, u64, u32)]| {
+            let write = write_between(&chunk(&writes[..writes.len() - 1]), &chunk(writes));
+            write.map(|write| (write.bytes, write.overwrites))
+        };
+        assert_eq!(last_write(&[(0, 1, 4), (4, 2, 3)]), Some((3, false)));
+        assert_eq!(last_write(&[(0, 1, 4), (3, 2, 3)]), Some((3, true)));
+        assert_eq!(last_write(&[(0, 1, 4), (0, 0, 4)]), Some((0, true)));
+        assert_eq!(
+            last_write(&[(0, 1, 4), (0, 0, 4), (0, 2, 4)]),
+            Some((4, false))
         );
     }
 

@@ -27,8 +27,8 @@ use super::{
 use super::{log_start, log_status, log_stop, logs, man, restore_point, speed_test, status};
 use super::{ratelimit, restore_status, verify_data, verify_scan, version, view, volumes};
 use super::{
-    volumes_check, volumes_find, volumes_hide, volumes_history, volumes_ls, volumes_recover,
-    volumes_undelete,
+    volumes_bursts, volumes_check, volumes_find, volumes_hide, volumes_history, volumes_ls,
+    volumes_recover, volumes_undelete,
 };
 use pitr_operations::snapshot::derived_snapshot::MadeSnapshot;
 use pitr_operations::snapshot::snapshot_export::ExportedSnapshot;
@@ -133,6 +133,7 @@ pub fn schemas() -> Vec<(&'static str, Schema)> {
         ("volumes-find", schema::<volumes_find::Line>()),
         ("volumes-hide", schema::<volumes_hide::Report>()),
         ("volumes-history", schema::<volumes_history::Line>()),
+        ("volumes-history-bursts", schema::<volumes_bursts::Line>()),
         ("volumes-ls", schema::<volumes_ls::Line>()),
         ("volumes-recover", schema::<volumes_recover::Line>()),
         ("volumes-undelete", schema::<volumes_undelete::Report>()),

@@ -151,6 +151,9 @@ fn keeps_its_schema(args: &[&str], ran: &Ran) {
 /// The schema of a verb: its words joined, as far as there is a schema of that name.
 #[track_caller]
 fn schema_of(args: &[&str]) -> String {
+    if args.contains(&"--bursts") {
+        return "volumes-history-bursts".to_owned();
+    }
     let words: Vec<_> = args
         .iter()
         .take_while(|arg| !arg.starts_with('-'))

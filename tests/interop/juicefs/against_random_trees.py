@@ -81,20 +81,22 @@ class RandomTrees(unittest.TestCase):
             self.assertEqual(found, {path: entry[:5] for path, entry in expected.items()}, f"steps {first} to {first + span}: {lines}")
 
     def check_deletions(self) -> None:
-        """A candidate lies just before the deletion, or before earlier ones that nothing separates from it."""
+        """Each file that a step has deleted exists at the time of a candidate."""
         for step, folder in self.chance.sample(sorted(self.emptied.items()), min(3, len(self.emptied))):
             span = "--from", self.times[max(step - 15, 0)], "--to", self.times[min(step + 15, OPERATIONS)]
             [found] = self.volume.lines("diff", *span, "--deleted", folder.replace(b"\\", rb"\x5C"))
             candidates = [candidate["complete_until"]["tso"] for candidate in (found, *found["other_candidates"])]
-            at = max((at for at in candidates if at < self.times[step + 1]), default=None)
-            self.assertIsNotNone(at, f"step {step}: {found}")
-            names = [{path for path in tree if (path + b"/").startswith(folder + b"/")} for tree in self.trees]
-            began = max(number for number, time in enumerate(self.times) if time <= at)
-            for earlier in range(began + 1, step):
-                self.assertLessEqual(names[earlier + 1], names[earlier], f"step {step}: {found}")
-            if began == step:
-                *lines, _ = self.volume.lines("diff", "--volume", "vol", "--from", self.times[step], "--to", at)
-                self.assertEqual([line for line in lines if line["change"] != "changed"], [], f"step {step}: {found}")
+            before, after = self.trees[step], self.trees[step + 1]
+            lost = {entry.inode for path, entry in before.items() if path not in after and path.startswith(folder + b"/")}
+            for at in (at for at in candidates if at < self.times[step + 1]):
+                # The time may be within an earlier step, after that has created the file.
+                began = max(number for number, time in enumerate(self.times) if time <= at)
+                present = {entry.inode for entry in self.trees[began].values()}
+                if began < step:
+                    present |= {entry.inode for entry in self.trees[began + 1].values()}
+                lost -= present
+            self.assertEqual(lost, set(), f"step {step}: {found}")
+            self.assertLess(min(candidates), self.times[step + 1], f"step {step}: {found}")
 
     def check_listings(self) -> None:
         for time, tree in self.chance.sample(list(zip(self.times, self.trees, strict=True)), 3):

@@ -146,6 +146,30 @@ class Times(unittest.TestCase):
         self.recover("--to", self.folder, "--overwrite")
         self.assertEqual({path.name: path.read_text() for path in self.folder.iterdir()}, {"1": "1", "2": "2"})
 
+    def test_files_that_were_replaced_by_copies_come_back_and_are_listed_as_a_burst(self) -> None:
+        originals = {f"{number}.jpg": str(number) for number in range(12)}
+        for name, text in originals.items():
+            (self.folder / name).write_text(text)
+        for name in originals:
+            (self.folder / f"{name}.locked").write_text("encrypted")
+            (self.folder / name).unlink()
+        self.assertIn("12 deleted", self.recover("--to", self.copy))
+        self.assertEqual({path.name: path.read_text() for path in self.copy.iterdir()}, originals)
+        for path in "/", "/a":
+            [burst] = (line for line in self.volume.lines("volumes", "history", path, "--bursts") if line.get("rank") == 1)
+            self.assertEqual((burst["folder"], burst["deleted"]["files"], burst["added"]["files"]), ("/a", 12, 12))
+            self.assertIn(f"volumes undo /a --since {burst['before']['tso']} --until {burst['last']['tso']}", burst["command"])
+
+    def test_a_snapshot_that_is_ahead_of_the_log_does_not_prevent_the_search(self) -> None:
+        self.fill()
+        shutil.rmtree(self.folder)
+        self.volume.logged()
+        self.volume.sidecar.stop()
+        self.volume.place.tikv_pitr("snapshot", "create", "-u", self.volume.cluster.pd, "--task-name", "demo")
+        done = self.volume.run("volumes", "recover", "/a", "--to", self.copy)
+        self.assertIn("before the newest snapshot", done.stderr)
+        self.assertEqual(sorted(os.listdir(self.copy)), ["1", "2"])
+
     def test_a_deletion_that_began_before_the_archive_gets_a_warning(self) -> None:
         self.fill()
         (self.folder / "1").unlink()

@@ -1,15 +1,20 @@
 //! Keys and values of the past, in the order of the keys: at one moment, or what changed between two.
 
 use std::collections::VecDeque;
+use std::ops::ControlFlow;
 
 use pitr_failure::{Code, Failure};
 use pitr_format::{EncodedKey, EncodedRange, Ts};
 use pitr_foundation::ranges::RawRange;
 use pitr_restore_worker::Env;
-use pitr_restore_worker::browse::{BrowseError, KeyAt, Version, keys_at, value_of, versions_of};
+pub use pitr_restore_worker::browse::VersionSpan;
+use pitr_restore_worker::browse::{
+    self, BrowseError, KeyAt, Version, keys_at, value_of, versions_of,
+};
 use pitr_restore_worker::engine::rocks::RocksEngine;
 
 use super::PastData;
+use super::partition_cache::Reading;
 
 /// Keys that are read at a time,
 const KEYS: usize = 1_000;
@@ -42,7 +47,64 @@ pub struct Scan<'a, const N: usize> {
     is_wanted: fn(&KeyAt<N>) -> bool,
 }
 
+/// See [`PastData::visit_versions`].
+pub trait VersionVisitor: Send + 'static {
+    /// Runs on a thread that may block.
+    fn visit(&mut self, version: &VersionSpan<'_>) -> ControlFlow<()>;
+}
+
 impl PastData {
+    /// Shows a visitor every version that the keys had from one point in time to another, in the order of the keys and the newest first,
+    /// until it stops. The ranges must not overlap.
+    pub async fn visit_versions<V: VersionVisitor>(
+        &self,
+        ranges: &[RawRange],
+        period: [Ts; 2],
+        mut visitor: V,
+    ) -> Result<V, Failure> {
+        let mut ranges = VecDeque::from(EncodedRange::of_user_keys(ranges));
+        while let Some((_held, parts)) = self.take_parts(&mut ranges).await? {
+            let engine = self.engine.clone();
+            let read = move || {
+                for part in &parts {
+                    let mut visit = |version: &VersionSpan<'_>| visitor.visit(version);
+                    if browse::visit_versions(&engine, part, period, &mut visit)?.is_break() {
+                        return Ok((visitor, true));
+                    }
+                }
+                Ok((visitor, false))
+            };
+            let (returned, has_stopped) = read_engine(&self.plan().env, read).await?;
+            visitor = returned;
+            if has_stopped {
+                break;
+            }
+        }
+        Ok(visitor)
+    }
+
+    /// Fetches the partition in which the first range begins, and takes some of what the ranges have in it.
+    async fn take_parts(
+        &self,
+        ranges: &mut VecDeque<EncodedRange>,
+    ) -> Result<Option<(Reading, VecDeque<EncodedRange>)>, Failure> {
+        let Some(first) = ranges.front() else {
+            return Ok(None);
+        };
+        let held = self.cache.read(&first.start).await?;
+        let partition = held.keys();
+        let mut parts = VecDeque::new();
+        while parts.len() < KEYS
+            && let Some(range) = ranges.pop_front_if(|range| partition.contains(&range.start))
+        {
+            parts.extend(range.intersect(&partition));
+            if !partition.end.is_empty() && (range.end.is_empty() || partition.end < range.end) {
+                ranges.push_front(EncodedRange::new(partition.end.clone(), range.end));
+            }
+        }
+        Ok(Some((held, parts)))
+    }
+
     /// Reads the keys that had a value at a moment.
     pub fn scan(&self, ranges: &[RawRange], at: Ts) -> Scan<'_, 1> {
         Scan {
@@ -143,23 +205,9 @@ impl Found {
 impl<const N: usize> Scan<'_, N> {
     /// The next keys, of which there may be none yet; `None` at the end.
     pub async fn next(&mut self) -> Result<Option<Vec<Entry<N>>>, Failure> {
-        let Some(first) = self.ranges.front() else {
+        let Some((held, parts)) = self.data.take_parts(&mut self.ranges).await? else {
             return Ok(None);
         };
-        let held = self.data.cache.read(&first.start).await?;
-        let partition = held.keys();
-        let mut parts = VecDeque::new();
-        while parts.len() < KEYS
-            && let Some(range) = self
-                .ranges
-                .pop_front_if(|range| partition.contains(&range.start))
-        {
-            parts.extend(range.intersect(&partition));
-            if !partition.end.is_empty() && (range.end.is_empty() || partition.end < range.end) {
-                let behind = EncodedRange::new(partition.end.clone(), range.end);
-                self.ranges.push_front(behind);
-            }
-        }
         let (engine, moments, is_wanted) = (self.data.engine.clone(), self.moments, self.is_wanted);
         let env = &self.data.plan().env;
         let reading = read_engine(env, move || read(&engine, parts, moments, is_wanted));

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use pitr_archive::Env;
 use pitr_archive::inspect::{self, Keys, Wanted};
-use pitr_failure::{Code, Failure};
+use pitr_failure::{Code, Failure, advice, command};
 use pitr_format::Ts;
 use pitr_foundation::time;
 use pitr_juicefs::folder_deletions::FolderDeletions;
@@ -129,14 +129,21 @@ fn not_found(what: &str, end: Option<Ts>, to: Ts, now: Ts) -> Failure {
 fn show_deleted(folders: &FolderDeletions, from: Ts) {
     let found = folders.found();
     for folder in found.iter().rev().take(MAX_FOLDERS_SHOWN).rev() {
+        let remedy = if folder.was_written {
+            output::advice(advice![
+                "Files were added in between, so no single point in time may have all of it: ",
+                command!["volumes history", "--bursts", Archive],
+                " lists the deletions separately"
+            ])
+        } else {
+            format!("To recover all of it, use `--at {}`", folder.whole_until())
+        };
         output::say(&format!(
-            "note: the folder {:?} of the JuiceFS volume {:?} was deleted at {}; the deletion of its contents started at {}. To \
-             recover all of it, use `--at {}`",
+            "note: the folder {:?} of the JuiceFS volume {:?} was deleted at {}; the deletion of its contents started at {}. {remedy}",
             folder.name,
             folder.volume,
             time::show(folder.deleted).local,
-            time::show(folder.first).local,
-            folder.whole_until()
+            time::show(folder.first).local
         ));
         if folder.may_begin_before(from) {
             output::say(

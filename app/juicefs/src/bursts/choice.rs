@@ -1,0 +1,290 @@
+//! Chooses the burst that `volumes recover` and `volumes undo` take for the accident.
+
+use std::collections::{BTreeSet, HashSet};
+
+use pitr_failure::{Code, Failure, advice, command};
+use pitr_format::Ts;
+use pitr_foundation::time::{self, lag};
+use pitr_operations::past::Options;
+use pitr_timeline::LogSource;
+use pitr_volume::path::VolumePath;
+
+use super::activity::PAUSE;
+use super::groups::MAX_PAUSE;
+use super::places::are_related;
+use super::{Burst, Removal, find, stored_paths};
+use crate::diff::Differences;
+use crate::model::forest::folders_above;
+use crate::search::{Archived, Match, Pattern};
+
+/// The end of the archive that is searched first, so that an old clean-up is not taken for the accident.
+const RECENT_MS: u64 = 24 * 3600 * 1000;
+/// A recent burst without deletions ends the search only from this size on, so that today's edits do not hide an older accident.
+const MIN_RECENT_NAMES: u64 = 10;
+/// Another burst of this size may be an accident too, however large the chosen one is.
+const MIN_RIVAL_NAMES: u64 = 5;
+/// If a pattern matches more paths, the search is not limited to them.
+const MAX_MATCHES: usize = 1_000_000;
+pub(super) const MAX_ALTERNATIVES: usize = 9;
+
+/// See [`choose`].
+#[derive(Clone, Debug)]
+pub struct Choice {
+    /// The most likely accident.
+    pub burst: Burst,
+    /// Why: the words that follow "because".
+    pub reason: String,
+    /// The next most likely ones, oldest first.
+    pub alternatives: Vec<Burst>,
+    /// Why the choice may be wrong or incomplete. Show each to the user.
+    pub warnings: Vec<String>,
+}
+
+/// Searches typed paths in the last day of the archive, and then as far back as the volume has no gap. `source`: the keys of the volume,
+/// up to the end of the search. Fails if nothing was lost.
+pub async fn choose(
+    source: &LogSource,
+    volume: &str,
+    paths: &[VolumePath],
+    options: &Options,
+) -> Result<Choice, Failure> {
+    choose_matching(source, volume, paths, None, options).await
+}
+
+/// Like [`choose`], but considers only the changes of what matches a pattern.
+pub async fn choose_matching(
+    source: &LogSource,
+    volume: &str,
+    paths: &[VolumePath],
+    pattern: Option<&Pattern>,
+    options: &Options,
+) -> Result<Choice, Failure> {
+    let archived = Archived::read(source).await?;
+    let (first, end) = (archived.first(), archived.end);
+    let mut from = first.max(end.earlier(RECENT_MS));
+    // The result of the previous, shorter search.
+    let mut recent: Option<Choice> = None;
+    loop {
+        let log = archived.open_since(from, options).await?;
+        let searched = log.moments()[0];
+        let can_widen = searched == from && from > first;
+        let searching = async {
+            let (mut stored, _) = stored_paths(&log, volume, paths).await?;
+            if let Some(pattern) = pattern {
+                stored = matches_in(&log, volume, stored, pattern).await?;
+            }
+            find(&log, volume, &stored).await
+        };
+        let recent_burst = recent.as_ref().map(|choice| choice.burst.clone());
+        let found = match (log.data().while_read(searching).await, recent.take()) {
+            (Ok(found), _) => found,
+            (Err(failure), _) if failure.code == Code::KeyNotInLog && can_widen => Vec::new(),
+            (Err(failure), Some(mut choice)) if failure.code == Code::BadTime => {
+                let why = format!("earlier changes were not searched: {}", failure.what);
+                choice.warnings.push(why);
+                return Ok(choice);
+            }
+            (Err(failure), _) => return Err(failure),
+        };
+        // In a new archive, every burst is close to the start.
+        let has_lost_history =
+            can_widen || searched > first || !source.timeline.info().truncate_safepoint.is_zero();
+        let Some(mut choice) = Choice::among(found, [searched, end], has_lost_history) else {
+            if can_widen {
+                from = first;
+                continue;
+            }
+            return Err(
+                nothing_lost(paths, [searched, end], searched > from).at(&log
+                    .data()
+                    .plan()
+                    .slices
+                    .uri),
+            );
+        };
+        if searched > from {
+            choice.warnings.push(missing_before(searched));
+        }
+        choice.warnings.extend(archived.unflushed());
+        if let Some(newer) =
+            recent_burst.filter(|it| !it.is_routine && it.first > choice.burst.last)
+        {
+            choice.warnings.push(format!(
+                "the accident may instead be this smaller, more recent burst: {newer}, from {}",
+                time::line(newer.first)
+            ));
+        }
+
+        let Burst { counts, names, .. } = &choice.burst;
+        let is_convincing = choice.burst.removal.is_some()
+            || (!choice.burst.is_routine
+                && (counts.deleted.files > 0 || *names >= MIN_RECENT_NAMES));
+        from = match (can_widen, is_convincing) {
+            (true, false) => first,
+            (true, true) if choice.burst.may_begin_before => first.max(from.earlier(RECENT_MS)),
+            _ => return Ok(choice),
+        };
+        recent = Some(choice);
+    }
+}
+
+/// Returns the paths at or below stored ones that have matched a pattern at any time of the log.
+async fn matches_in(
+    log: &Differences,
+    volume: &str,
+    stored: Vec<VolumePath>,
+    pattern: &Pattern,
+) -> Result<Vec<VolumePath>, Failure> {
+    let tops: HashSet<_> = stored.iter().map(VolumePath::as_bytes).collect();
+    let is_inside = |path: &VolumePath| {
+        let bytes = path.as_bytes();
+        tops.contains(bytes) || folders_above(bytes).any(|folder| tops.contains(folder))
+    };
+    let mut paths = BTreeSet::new();
+    let collect = |matches: Vec<Match>, _: usize| {
+        paths.extend(
+            matches
+                .into_iter()
+                .map(|it| it.lifetime.path)
+                .filter(is_inside),
+        );
+        paths.len() <= MAX_MATCHES
+    };
+    log.find_paths(volume, pattern, false, collect).await?;
+    match paths.len() {
+        0 => {
+            let [from, to] = log.moments().map(time::line);
+            let what = format!("no path matches the pattern between {from} and {to}");
+            Err(Failure::new(Code::KeyNotInLog, what)
+                .effect("nothing was changed")
+                .action("to match a part of a name, use `'*PART*'`"))
+        }
+        1..=MAX_MATCHES => Ok(paths.into_iter().collect()),
+        _ => Ok(stored),
+    }
+}
+
+impl Choice {
+    /// `found`: the bursts of a period, the most likely accident first. `has_lost_history`: the volume was changed before it.
+    pub(super) fn among(
+        mut found: Vec<Burst>,
+        [from, to]: [Ts; 2],
+        has_lost_history: bool,
+    ) -> Option<Self> {
+        if found.is_empty() {
+            return None;
+        }
+        let burst = found.remove(0);
+        let mut warnings = Vec::new();
+        if burst.was_in_progress || (burst.may_begin_before && has_lost_history) {
+            warnings.push(format!(
+                "the changes may have started before {}, the start of the search: files may be missing",
+                time::line(from)
+            ));
+        }
+        if burst.may_continue {
+            warnings.push(format!(
+                "the changes may continue after {}, the end of the search: make sure that their cause has stopped, and wait for the next flush of the log",
+                time::line(to)
+            ));
+        }
+        if burst.is_routine {
+            warnings.push(
+                "only changes that look like ordinary work were found: after a recent accident, wait for the next flush of the log"
+                    .to_owned(),
+            );
+        }
+
+        // Those that cast doubt on the choice are listed in any case.
+        found.sort_by_cached_key(|other| !burst.may_include(other));
+        found.retain(|other| burst.is_routine || !other.is_routine || burst.may_include(other));
+        found.truncate(MAX_ALTERNATIVES);
+        if let Some(part) = found.first().filter(|other| burst.may_include(other)) {
+            warnings.push(format!(
+                "files may be missing, because other changes may be a part of the same accident: {part}, from {}",
+                time::line(part.first)
+            ));
+        }
+        let rivals = found
+            .iter()
+            .filter(|other| !burst.may_include(other) && burst.is_rivaled_by(other));
+        if let Some(rival) = rivals.min_by_key(|other| other.first) {
+            warnings.push(format!(
+                "another burst may be the accident, or a second one: {rival}, from {}",
+                time::line(rival.first)
+            ));
+        }
+        found.sort_by_key(|other| other.first);
+
+        let since = time::show(from).to_second();
+        let reason = if found.is_empty() {
+            format!("it is the only burst since {since} apart from ordinary work")
+        } else if burst.removal == Some(Removal::Deleted) {
+            "it deleted the path itself".to_owned()
+        } else {
+            format!(
+                "of the bursts since {since}, it harmed the most files, where older files count more"
+            )
+        };
+        Some(Choice {
+            burst,
+            reason,
+            alternatives: found,
+            warnings,
+        })
+    }
+}
+
+impl Burst {
+    /// Whether another burst may have the same cause, although it was not joined with this one.
+    fn may_include(&self, other: &Burst) -> bool {
+        let apart = lag(self.first, other.last).max(lag(other.first, self.last));
+        let is_related = are_related(self.folder.as_bytes(), other.folder.as_bytes());
+        let have_coexisted = other.oldest < self.first && self.oldest < other.first;
+        let is_alike = have_coexisted && self.harm == other.harm;
+        if other.is_routine {
+            return is_alike && !other.is_temporary && apart <= PAUSE.max(self.longest_pause * 2);
+        }
+        (is_alike && apart <= MAX_PAUSE) || (is_related && apart.is_zero())
+    }
+
+    /// Whether another burst could as well be the accident.
+    fn is_rivaled_by(&self, other: &Burst) -> bool {
+        // Whoever names a deleted path means its deletion, and not one of its earlier versions.
+        let is_earlier_edit = self.removal == Some(Removal::Deleted)
+            && other.removal != Some(Removal::Deleted)
+            && other.names < MIN_RIVAL_NAMES;
+        other.is_routine == self.is_routine
+            && !is_earlier_edit
+            && (other.names >= MIN_RIVAL_NAMES || 2 * other.names > self.names)
+    }
+}
+
+fn missing_before(searched: Ts) -> String {
+    format!(
+        "only the time since {} was searched, because changes are missing before it",
+        time::line(searched)
+    )
+}
+
+fn nothing_lost(paths: &[VolumePath], period: [Ts; 2], has_gap: bool) -> Failure {
+    let place = match paths {
+        [path] => path.to_string(),
+        _ => "these paths".to_owned(),
+    };
+    let [from, to] = period.map(time::line);
+    let what =
+        format!("nothing was deleted, overwritten or renamed in {place} between {from} and {to}");
+    let effect = if has_gap {
+        missing_before(period[0])
+    } else {
+        "the accident has not reached the archive yet, or it happened earlier".to_owned()
+    };
+    Failure::new(Code::KeyNotInLog, what)
+        .effect(effect)
+        .action(advice![
+            "after a recent accident, wait for the next flush of the log. ",
+            command!["volumes history", "--bursts", Archive],
+            " lists what happened in the whole volume"
+        ])
+}

@@ -1,0 +1,291 @@
+//! `volumes history --bursts`: the bursts of destructive changes in a folder.
+
+use std::fmt;
+use std::slice;
+
+use pitr_failure::{Code, Exit, Failure, command};
+use pitr_foundation::time;
+use pitr_juicefs::bursts::{self, Burst, Choice, Removal};
+use pitr_juicefs::diff::Differences;
+use pitr_juicefs::model::spelling::Speller;
+use pitr_juicefs::model::tree::Tree;
+use pitr_operations::past::Access;
+use pitr_volume::path::VolumePath;
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use super::diff::shell_word;
+use super::output::Lines;
+use super::volume_args::{ArchivedVolume, Interval, say_notes};
+use super::{Outcome, output};
+
+/// A burst that looks like ordinary work is listed next to others only from this many names on.
+const MIN_ROUTINE_NAMES: u64 = 20;
+/// The characters of the longest bar.
+const BAR_WIDTH: u64 = 40;
+
+/// A bar of the histogram, or a burst. With `--json` there is one document per line.
+#[derive(Debug, Serialize, JsonSchema)]
+#[serde(tag = "kind", rename_all = "snake_case")]
+pub(super) enum Line {
+    /// The destructive changes of the listed bursts in a part of the time.
+    Bar(Bar),
+    /// A burst. They follow the bars, oldest first.
+    Burst(Box<ShownBurst>),
+}
+
+/// A bar of the histogram.
+#[derive(Debug, Serialize, JsonSchema)]
+pub(super) struct Bar {
+    /// Its start.
+    from: time::Shown,
+    /// Its length.
+    seconds: u64,
+    /// The destructive changes in that time.
+    changes: u64,
+    #[serde(skip)]
+    width: usize,
+}
+
+/// Destructive changes that probably have one cause.
+#[derive(Debug, Serialize, JsonSchema)]
+pub(super) struct ShownBurst {
+    /// 1 for the most likely accident, 2 for the next one, and so on.
+    rank: usize,
+    /// The deepest folder that contains all of it. `\xNN` stands for one byte.
+    folder: String,
+    /// The last point in time before it: the `--since` of `volumes undo`, and the `--at` of `volumes recover`.
+    before: time::Shown,
+    /// Its first commit.
+    first: time::Shown,
+    /// Its last commit: the `--until` of `volumes undo`.
+    last: time::Shown,
+    /// Files and folders that were deleted, or moved to the trash.
+    deleted: Amount,
+    /// Files that were overwritten in place, after a truncation, or by a rename onto their name.
+    overwritten: Amount,
+    /// Files that were shortened, and not written again.
+    truncated: Amount,
+    /// Files and folders that were renamed or moved.
+    renamed: Amount,
+    /// Files and folders whose mode, owner, group or ACLs changed.
+    permissions: Amount,
+    /// Files and folders that it added.
+    added: Amount,
+    /// The first paths that it harmed.
+    examples: Vec<String>,
+    /// It looks like ordinary work: temporary files, repeated saves, or the rotation of logs.
+    is_routine: bool,
+    /// It touches the start or the end of the search, and may be larger.
+    may_be_incomplete: bool,
+    /// The command that shows the plan to undo it.
+    command: String,
+    #[serde(skip)]
+    summary: String,
+}
+
+/// A number of files and folders.
+#[derive(Debug, Serialize, JsonSchema)]
+struct Amount {
+    /// How many.
+    files: u64,
+    /// The sum of their lengths.
+    bytes: u64,
+}
+
+/// Lists up to `limit` bursts at and below a typed path.
+pub(super) async fn run(
+    path: &VolumePath,
+    limit: usize,
+    interval: &Interval,
+    archived: &ArchivedVolume,
+) -> Outcome {
+    let (volume, log) = interval.open(archived, Access::Scan).await?;
+    let listing = Box::pin(list(&log, &volume, path, limit, archived.output.json));
+    log.data().while_read(listing).await
+}
+
+async fn list(
+    log: &Differences,
+    volume: &str,
+    path: &VolumePath,
+    limit: usize,
+    json: bool,
+) -> Outcome {
+    let (paths, notes) = bursts::stored_paths(log, volume, slice::from_ref(path)).await?;
+    say_notes(&notes);
+    let mut found = bursts::find(log, volume, &paths).await?;
+    let Some(likeliest) = found.first().cloned() else {
+        return Err(nothing_found(log, path));
+    };
+    let all = found.len();
+    found.retain(|it| likeliest.is_routine || !it.is_routine || it.names >= MIN_ROUTINE_NAMES);
+    let (has_routine, has_more) = (found.len() < all, found.len() > limit);
+    found.truncate(limit);
+
+    let mut out = Lines::new(json);
+    let bars = bursts::histogram(&found);
+    let highest = bars.iter().map(|bar| bar.changes).fold(1, u64::max);
+    for bar in bars {
+        out.print(&Line::Bar(Bar {
+            from: time::show(bar.from),
+            seconds: bar.seconds,
+            changes: bar.changes,
+            width: (bar.changes * BAR_WIDTH).div_ceil(highest) as usize,
+        }))?;
+    }
+    let [from, to] = log.moments();
+    let mut speller = Tree::new(log.data(), volume, from).speller(to);
+    let mut ranked: Vec<_> = found.iter().zip(1..).collect();
+    ranked.sort_by_key(|(burst, _)| burst.first);
+    for (burst, rank) in ranked {
+        let shown = show(burst, rank, volume, &paths, &mut speller).await?;
+        out.print(&Line::Burst(Box::new(shown)))?;
+    }
+    out.flush();
+
+    if found.len() > 1 && !likeliest.is_routine {
+        let first = time::show(likeliest.first).to_second();
+        output::say(&format!(
+            "the most likely accident began at {first}: {likeliest}"
+        ));
+    }
+    if found.iter().any(|burst| burst.was_in_progress) {
+        output::say(
+            "warning: a burst may have started before the search: specify an earlier `--since`",
+        );
+    }
+    if found.iter().any(|burst| burst.may_continue) {
+        output::say(
+            "warning: a burst may continue after the end of the search: make sure that its cause has stopped, and wait for the next flush of the log",
+        );
+    }
+    if has_routine {
+        output::say("note: temporary files, repeated saves and rotated logs are omitted");
+    }
+    if has_more {
+        output::say(
+            "note: there are less likely accidents; raise `--limit`, or search a shorter period",
+        );
+    }
+    Ok(Exit::Ok)
+}
+
+/// `searched`: the stored paths of the search.
+async fn show(
+    burst: &Burst,
+    rank: usize,
+    volume: &str,
+    searched: &[VolumePath],
+    speller: &mut Speller<'_>,
+) -> Result<ShownBurst, Failure> {
+    let mut examples = Vec::new();
+    for path in &burst.examples {
+        examples.push(speller.text(path).await?);
+    }
+    // The folder of a searched file has others, which were not looked at.
+    let is_inside = |path: &&VolumePath| path.names().starts_with(&burst.folder.names());
+    let narrower = searched.iter().find(is_inside);
+    let target = narrower.filter(|_| burst.removal != Some(Removal::Renamed));
+    let path = shell_word(&speller.text(target.unwrap_or(&burst.folder)).await?);
+    let (since, until, volume) = (burst.before(), burst.last, shell_word(volume));
+    let command = output::advice(command![
+        "volumes undo",
+        "{path} --since {since} --until {until} --volume {volume}",
+        Archive
+    ]);
+    let counts = &burst.counts;
+    Ok(ShownBurst {
+        rank,
+        folder: speller.text(&burst.folder).await?,
+        before: time::show(since),
+        first: time::show(burst.first),
+        last: time::show(until),
+        deleted: counts.deleted.into(),
+        overwritten: counts.overwritten.into(),
+        truncated: counts.truncated.into(),
+        renamed: counts.renamed.into(),
+        permissions: counts.permissions.into(),
+        added: counts.added.into(),
+        examples,
+        is_routine: burst.is_routine,
+        may_be_incomplete: burst.was_in_progress || burst.may_continue,
+        command: command.trim_matches('`').to_owned(),
+        summary: counts.to_string(),
+    })
+}
+
+fn nothing_found(log: &Differences, path: &VolumePath) -> Failure {
+    let [from, to] = log.moments().map(time::line);
+    let what =
+        format!("nothing was deleted, overwritten or renamed in {path} between {from} and {to}");
+    Failure::new(Code::KeyNotInLog, what)
+        .effect("the accident has not reached the archive yet, or it happened at another time")
+        .action("after a recent accident, wait for the next flush of the log; otherwise search another period")
+}
+
+/// Returns the lines that say which point in time a recovery has chosen, why, and which others there are.
+pub(super) fn explain_choice(volume: &str, paths: &[VolumePath], choice: &Choice) -> String {
+    let Choice { burst, reason, .. } = choice;
+    let subject = match paths {
+        [path] => format!("{volume}:{path} was"),
+        _ => "the paths were".to_owned(),
+    };
+    let then = if burst.removal == Some(Removal::Renamed) && paths.len() == 1 {
+        "then it was renamed or replaced".to_owned()
+    } else {
+        format!("then came a burst: {burst}")
+    };
+    let mut lines = vec![
+        format!(
+            "{subject} complete until {}; {then}",
+            time::line(burst.before())
+        ),
+        format!("this burst was chosen because {reason}"),
+    ];
+    lines.extend(choice.alternatives.iter().map(|other| {
+        let first = time::show(other.first).to_second();
+        format!(
+            "another candidate: {other}, from {first}: --at {}",
+            other.before()
+        )
+    }));
+    lines.join("\n")
+}
+
+impl From<bursts::Amount> for Amount {
+    fn from(bursts::Amount { files, bytes }: bursts::Amount) -> Self {
+        Amount { files, bytes }
+    }
+}
+
+impl fmt::Display for Line {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Line::Bar(bar) => {
+                let text = format!(
+                    "{} {:>8}  {}",
+                    bar.from.to_second(),
+                    bar.changes,
+                    "#".repeat(bar.width)
+                );
+                f.write_str(text.trim_end())
+            }
+            Line::Burst(burst) => write!(
+                f,
+                "{} to {}  {}{} in {}, such as {}  {}",
+                burst.first.to_second(),
+                burst.last.to_second(),
+                if burst.is_routine {
+                    "ordinary work? "
+                } else {
+                    ""
+                },
+                burst.summary,
+                burst.folder,
+                burst.examples.join(", "),
+                burst.command
+            ),
+        }
+    }
+}
