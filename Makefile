@@ -65,7 +65,8 @@ lint: setup
 	@$(PITR_VENV)/bin/pip install --quiet --disable-pip-version-check --only-binary :all: ruff==0.17.7 mypy==2.4.1
 	$(PITR_VENV)/bin/ruff check --no-cache
 	MYPYPATH=tests $(PITR_VENV)/bin/mypy --strict --follow-imports silent --cache-dir /dev/null --scripts-are-modules scripts/rocksdb scripts/tests tests/runner \
-	tests/chaos tests/interop/pd/against_large_tasks.py tests/interop/benchmarks/{bare_restore,cluster,cost,overhead,scale,scale_cases,scale_cluster}.py --untyped-calls-exclude harness --untyped-calls-exclude interop.launchers
+	tests/chaos tests/interop/pd/against_large_tasks.py tests/interop/benchmarks/{bare_restore,cluster,cost,large_volume,overhead,scale,scale_cases,scale_cluster}.py \
+	tests/interop/juicefs/{accidents,against_accidents,against_typed_paths,user}.py --untyped-calls-exclude harness --untyped-calls-exclude interop.launchers
 
 # `make demo PD=real` runs it on a real PD; `make demo SHOW=failover` promotes a standby instead of restoring.
 demo: build
@@ -86,10 +87,11 @@ soak: build
 	PITR_SIM_SEEDS=$${PITR_SIM_SEEDS:-2000} $(TESTS) test --only tests/sim --time-factor 20
 	PITR_LIFECYCLE_SEEDS=$${PITR_LIFECYCLE_SEEDS:-0..100000} cargo test --locked --release -p pitr-lifecycle --test sequences -- seeds_hold --nocapture
 	first=$$(date +%s); PITR_LIFECYCLE_YEARS=$${PITR_LIFECYCLE_YEARS:-$$first..$$((first + 20))} cargo test --locked --release -p pitr-lifecycle --test sequences -- whole_years --nocapture
-	scripts/interop build pd minio
+	scripts/interop build pd minio rsync
 	PITR_ROUNDS=$${PITR_ROUNDS:-20} $(TESTS) interop --peer pd --time-factor 20
 	PITR_INSTALL=1 $(TESTS) interop --only Install
 	PITR_JUICEFS_SEEDS=$${PITR_JUICEFS_SEEDS:-0..200} $(TESTS) interop --only RandomTrees --time-factor 50
+	PITR_ACCIDENT_SEEDS=$${PITR_ACCIDENT_SEEDS:-0..40} $(TESTS) interop --only Accidents. --time-factor 20
 	PITR_FILES=$${PITR_FILES:-10000} $(TESTS) interop --only LargeFolder --time-factor 20
 	PITR_MEMORY=full cargo test --locked --workspace --test it -- memory:: --skip memory::costs --nocapture --test-threads=1
 
@@ -112,9 +114,9 @@ bench-history: build
 	cargo build --locked --workspace --bin tikv-pitr-bench
 	PYTHONPATH=tests $(PITR_VENV)/bin/python -m interop.benchmarks.long_history --megabytes $${PITR_HISTORY_MB:-20}
 
-# `diff` and the `volumes` commands on JuiceFS volumes with 100,000 and a million files.
+# `diff` and the `volumes` commands on JuiceFS volumes with 100,000 and a million files, or with FILES; FLAGS=--help lists the options.
 bench-volume: build
-	PYTHONPATH=tests $(PITR_VENV)/bin/python -m interop.benchmarks.large_volume 100000 1000000 $(FLAGS)
+	PYTHONPATH=tests $(PITR_VENV)/bin/python -m interop.benchmarks.large_volume $(or $(FILES),100000 1000000) $(FLAGS)
 
 # Lag, catch-up and promotion of a standby on the tikv-server in TIKV_SERVER; FLAGS=--help lists the options.
 bench-standby: build

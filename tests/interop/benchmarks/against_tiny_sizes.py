@@ -65,4 +65,5 @@ class LargeVolume(unittest.TestCase):
     def test_two_sizes_are_compared(self) -> None:
         with contextlib.redirect_stdout(io.StringIO()) as printed:
             large_volume.main([10, 2500])
-        self.assertEqual(printed.getvalue().count("times as long"), 10)
+        self.assertEqual(printed.getvalue().count("times as long"), 13)
+        self.assertEqual(printed.getvalue().count("files/s"), 2)

@@ -21,13 +21,13 @@ WEIGHTS = {
 
 
 class Operations:
-    def __init__(self, root: os.PathLike[str], chance: random.Random) -> None:
-        self.root, self.chance, self.tree = os.fsencode(root), chance, Tree()
+    def __init__(self, root: os.PathLike[str], chance: random.Random, weights: dict[str, int] = WEIGHTS) -> None:
+        self.root, self.chance, self.weights, self.tree = os.fsencode(root), chance, weights, Tree()
 
     def step(self, tree: Tree) -> tuple[str, bytes | None]:
         """Runs one operation on the volume, which has this tree. Returns its name, and the folder that it has emptied, if any."""
         self.tree = tree
-        [name] = self.chance.choices(list(WEIGHTS), list(WEIGHTS.values()))
+        [name] = self.chance.choices(list(self.weights), list(self.weights.values()))
         try:
             return name, getattr(self, name)()
         except IndexError:
