@@ -701,6 +701,30 @@ codes! {
         effect: "No file was copied.",
         action: "Install JuiceFS, or specify its path with `--juicefs`. It needs the same environment as a mount of the volume."
     }
+    WrongMount = 1533 => Config {
+        title: "No usable mount of the volume",
+        cause: "`volumes undo` changes the live volume through a mount. None was found that is writable, belongs to this volume and contains the path.",
+        effect: "No file of the volume was changed.",
+        action: "Mount the live volume, and specify its mount point with `--mount`. If you cannot read `.config` there, run the command as the owner of the mount, or wait for the next flush of the log."
+    }
+    UndoneInPart = 1534 => Partial {
+        title: "Some changes were not undone",
+        cause: "This user may not change the files, JuiceFS could not read their contents, or their folder was not found in the mount.",
+        effect: "Nothing was deleted. The other changes were made.",
+        action: "Fix the cause and run the same command again; it continues where it stopped. For a folder that was not found, mount the whole volume, or wait for the next flush of the log."
+    }
+    UndoRunning = 1535 => Conflict {
+        title: "Another undo is running",
+        cause: "Only one `volumes undo` at a time may use an undo folder, and a revert has to end before the burst is undone again.",
+        effect: "Nothing was changed.",
+        action: "Wait for the other command to end, and run this one again."
+    }
+    NoUndo = 1536 => NotFound {
+        title: "There is no undo to revert",
+        cause: "The undo was made by another user, for another path or interval, or through a mount of a higher folder; or its folder in `.tikv-pitr-undo` was deleted.",
+        effect: "Nothing was changed.",
+        action: "Run the command as the user who made the undo, with the same path, times and mount."
+    }
     RestoreAccessDenied = 1540 => Conflict {
         title: "The restore worker may not use this storage or key",
         cause: "A worker reads local files, and uses its own credentials and keys, only for the storages in its configuration.",

@@ -10,6 +10,7 @@
 //! | [`folder_deletions`] | an estimate of when a deleted folder was last complete, from single records of the log, for `archive find` |
 //! | [`contents`] | checks the objects of files in the volume's bucket, and undeletes them |
 //! | [`recover`] | copies a folder of the past to a directory |
+//! | [`undo`] | takes back a burst in the live volume, through a mount |
 
 pub mod bursts;
 pub mod contents;
@@ -18,3 +19,4 @@ pub mod folder_deletions;
 pub mod model;
 pub mod recover;
 pub mod search;
+pub mod undo;

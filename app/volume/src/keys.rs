@@ -264,6 +264,14 @@ impl Attributes {
     }
 }
 
+/// Reads from the value of [`Key::Attributes`] when the inode was changed last, in any way.
+pub fn change_time(value: &[u8]) -> Option<FileTime> {
+    Some(FileTime {
+        seconds: big_endian(value.get(35..)?)?.cast_signed(),
+        nanoseconds: u32::from_be_bytes(*value.get(43..)?.first_chunk()?),
+    })
+}
+
 fn big_endian(value: &[u8]) -> Option<u64> {
     value.first_chunk().map(|bytes| u64::from_be_bytes(*bytes))
 }
@@ -324,6 +332,11 @@ mod tests {
         };
         assert_eq!(Attributes::parse(&value), Some(attributes));
         assert_eq!(Attributes::parse(&value[..60]), None);
+        let mut changed = value.clone();
+        (changed[42], changed[46]) = (5, 6);
+        let time = change_time(&changed).unwrap();
+        assert_eq!((time.seconds, time.nanoseconds), (5, 6));
+        assert_eq!(Attributes::parse(&changed), Some(attributes));
         assert_eq!(entry(b"\x01\0\0\0\0\0\0\0\x09"), Some((Kind::File, 9)));
     }
 }

@@ -28,7 +28,7 @@ use super::{log_start, log_status, log_stop, logs, man, restore_point, speed_tes
 use super::{ratelimit, restore_status, verify_data, verify_scan, version, view, volumes};
 use super::{
     volumes_bursts, volumes_check, volumes_find, volumes_hide, volumes_history, volumes_ls,
-    volumes_recover, volumes_undelete,
+    volumes_recover, volumes_undelete, volumes_undo,
 };
 use pitr_operations::snapshot::derived_snapshot::MadeSnapshot;
 use pitr_operations::snapshot::snapshot_export::ExportedSnapshot;
@@ -137,6 +137,7 @@ pub fn schemas() -> Vec<(&'static str, Schema)> {
         ("volumes-ls", schema::<volumes_ls::Line>()),
         ("volumes-recover", schema::<volumes_recover::Line>()),
         ("volumes-undelete", schema::<volumes_undelete::Report>()),
+        ("volumes-undo", schema::<volumes_undo::Line>()),
     ]
 }
 

@@ -82,6 +82,7 @@ mod volumes_history;
 mod volumes_ls;
 mod volumes_recover;
 mod volumes_undelete;
+mod volumes_undo;
 
 use std::ffi::OsString;
 use std::path::PathBuf;

@@ -19,7 +19,7 @@ use super::key_args::KeyArgs;
 use super::reading::reading;
 use super::{
     Outcome, interruptible, output, progress, volumes_check, volumes_find, volumes_hide,
-    volumes_history, volumes_ls, volumes_recover, volumes_undelete,
+    volumes_history, volumes_ls, volumes_recover, volumes_undelete, volumes_undo,
 };
 
 const EXAMPLES: &str = "\
@@ -71,6 +71,8 @@ enum Verb {
     History(volumes_history::Args),
     /// Copy a deleted folder or file from a point in time into a directory.
     Recover(volumes_recover::Args),
+    /// Undo a burst of deletions, overwrites, renames or permission changes in a mounted volume.
+    Undo(volumes_undo::Args),
     /// Check whether the bucket still has the contents of the files at a point in time.
     Check(volumes_check::Args),
     /// Restore deleted file contents in a bucket that retains deleted objects.
@@ -101,6 +103,10 @@ pub async fn run(args: Args) -> Outcome {
         Some(Verb::Recover(args)) => {
             let url = args.past.url();
             interruptible(|| reading(url, volumes_recover::run(args))).await
+        }
+        Some(Verb::Undo(args)) => {
+            let url = args.past.url();
+            interruptible(|| reading(url, volumes_undo::run(args))).await
         }
         Some(Verb::Check(args)) => {
             let url = args.volume.past.url();

@@ -14,7 +14,7 @@ use serde_json::Value;
 use crate::system::Cluster;
 
 /// Documents of which there is one a line.
-const STREAMS: [&str; 10] = [
+const STREAMS: [&str; 11] = [
     "archive-cat",
     "archive-find",
     "diff",
@@ -25,6 +25,7 @@ const STREAMS: [&str; 10] = [
     "volumes-history",
     "volumes-ls",
     "volumes-recover",
+    "volumes-undo",
 ];
 
 /// What a run of `tikv-pitr` gave.

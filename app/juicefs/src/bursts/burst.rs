@@ -90,6 +90,11 @@ impl Burst {
         self.first.prev()
     }
 
+    /// All that it [includes](Burst::includes), sorted.
+    pub(crate) fn inodes(&self) -> &[u64] {
+        &self.inodes
+    }
+
     /// Whether it has harmed or added this file or folder. Other changes in its time are unrelated work.
     pub fn includes(&self, inode: u64) -> bool {
         self.inodes.binary_search(&inode).is_ok()

@@ -166,7 +166,7 @@ async fn matches_in(
 
 impl Choice {
     /// `found`: the bursts of a period, the most likely accident first. `has_lost_history`: the volume was changed before it.
-    pub(super) fn among(
+    pub(crate) fn among(
         mut found: Vec<Burst>,
         [from, to]: [Ts; 2],
         has_lost_history: bool,

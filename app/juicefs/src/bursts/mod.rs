@@ -33,7 +33,6 @@ mod read;
 mod tests;
 
 use pitr_failure::{Code, Failure};
-use pitr_format::Ts;
 use pitr_volume::path::VolumePath;
 
 pub use self::burst::{Amount, Burst, Counts, Removal};
@@ -57,29 +56,7 @@ pub async fn find(
     volume: &str,
     paths: &[VolumePath],
 ) -> Result<Vec<Burst>, Failure> {
-    find_between(log, volume, paths, log.moments()).await
-}
-
-/// Returns the burst whose [`Burst::before`] and [`Burst::last`] are exactly these times of the log, as in the commands that
-/// `volumes history --bursts` prints. `None`: the period was chosen by hand, and every change in it is meant. Call it like [`find`].
-pub async fn spanning(
-    log: &Differences,
-    volume: &str,
-    paths: &[VolumePath],
-    period: [Ts; 2],
-) -> Result<Option<Burst>, Failure> {
-    let found = find_between(log, volume, paths, period).await?;
-    Ok(found
-        .into_iter()
-        .find(|burst| [burst.before(), burst.last] == period))
-}
-
-async fn find_between(
-    log: &Differences,
-    volume: &str,
-    paths: &[VolumePath],
-    period: [Ts; 2],
-) -> Result<Vec<Burst>, Failure> {
+    let period = log.moments();
     let activity = read::activity(log.data(), volume, paths, period).await?;
     let mut changes = Changes::of(&activity, paths);
     for (loss, at, renamed) in changes.renames_of_searched_folders(MAX_COUNTED_RENAMES) {

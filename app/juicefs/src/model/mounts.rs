@@ -12,24 +12,50 @@ use serde_json::Value;
 /// A mount does not answer while its cluster is down.
 const MOUNT_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// A mount of a volume.
+pub(crate) struct Mount {
+    pub point: VolumePath,
+    /// The folder that is mounted there.
+    pub folder: VolumePath,
+    /// Its settings could be read. Otherwise only the name of the volume is known to match, and `folder` lacks a `--subdir`.
+    pub is_verified: bool,
+    pub is_read_only: bool,
+}
+
 /// If a local path is in a mount of the volume with these settings, returns the mount point and the folder that is mounted there.
 pub(super) async fn containing(
     setting: &[u8],
     local: &[&[u8]],
 ) -> Option<(VolumePath, VolumePath)> {
+    let mount = describe(setting, local).await?;
+    Some((mount.point, mount.folder))
+}
+
+/// Like [`containing`], with everything that is known of the mount.
+pub(crate) async fn describe(setting: &[u8], local: &[&[u8]]) -> Option<Mount> {
     let setting = Setting::parse(setting).ok()?;
     let table = std::fs::read("/proc/self/mountinfo").ok()?;
     let (mount, root) = in_table(&table, &setting.name, local)?;
     // Only the owner of a mount may read its configuration. Others have only the name of the volume.
     let Some(config) = read_config(&mount).await else {
-        return Some((mount, root));
+        return Some(Mount {
+            point: mount,
+            folder: root,
+            is_verified: false,
+            is_read_only: false,
+        });
     };
     if config["Format"]["UUID"] != *setting.uuid {
         return None;
     }
     let subdir = config["Meta"]["Subdir"].as_str().unwrap_or_default();
     let names = [path::split(subdir.as_bytes()), root.names()].concat();
-    Some((mount, VolumePath::simplified(&names)))
+    Some(Mount {
+        point: mount,
+        folder: VolumePath::simplified(&names),
+        is_verified: true,
+        is_read_only: config["Meta"]["ReadOnly"] == true,
+    })
 }
 
 /// Returns the mount points of all JuiceFS volumes.

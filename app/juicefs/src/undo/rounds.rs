@@ -1,0 +1,138 @@
+//! Plans, applies, resumes and reverts the rounds of an undo. Everything here blocks, and nothing needs the archive.
+
+use std::collections::BTreeSet;
+use std::io;
+
+use super::changes::Changes;
+use super::executor::{Outcome, execute};
+use super::journal::{DONE, PLAN, REVERT, REVERTED, Round, Summary, Target, Undo};
+use super::live::Live;
+use super::mounted::Mounted;
+use super::plan::{Change, Plan, Problem};
+use super::planner::{History, Need, Planner, Staged};
+use super::schedule::schedule;
+
+/// What became of each line of a plan.
+pub(super) type Results = Vec<(Change, Outcome)>;
+
+/// A plan for the volume as it is now.
+pub(super) struct Draft {
+    /// It can be applied only if there are no `needs`.
+    pub plan: Plan,
+    pub needs: Vec<Need>,
+    pub problems: Vec<(Change, Problem)>,
+    /// The mount has files as they were before the burst, so it is a view or a restored copy.
+    pub shows_past: bool,
+}
+
+/// `current`: the number of the undo that continues. The mount learns where that has put folders.
+pub(super) fn history(
+    mount: &Mounted,
+    undos: &[Undo],
+    current: Option<u64>,
+    target: &Target,
+) -> io::Result<History> {
+    let mut history = History::default();
+    let is_related = |undo: &&Undo| undo.target().inodes.iter().any(|it| target.includes(it));
+    for undo in undos.iter().filter(is_related) {
+        for round in &undo.rounds {
+            let (summary, plan) = (round.done.as_ref(), undo.plan(round.number)?);
+            if current == Some(undo.number) {
+                mount.add_places(&plan.places);
+            }
+            for task in plan.tasks() {
+                if summary.is_some_and(|it| it.kept.contains(&task.key())) {
+                    continue;
+                }
+                history.touched.extend(task.inodes());
+                let is_done = summary.is_some_and(|it| !it.failed.contains(&task.key()));
+                if is_done && current == Some(undo.number) {
+                    history.settled.extend(&task.keys);
+                }
+            }
+        }
+    }
+    Ok(history)
+}
+
+pub(super) fn draft(
+    mount: &Mounted,
+    changes: &Changes,
+    history: &History,
+    staged: &Staged,
+    round: usize,
+) -> io::Result<Draft> {
+    let live = Live::observe(mount, changes, &history.touched)?;
+    let planner = Planner::decide(changes, &live, history, staged);
+    Ok(Draft {
+        plan: schedule(&planner, round, mount.places()),
+        needs: planner.needs(),
+        problems: planner.problems(),
+        shows_past: live.shows_past(changes),
+    })
+}
+
+/// Adds a round to an undo, and executes it.
+pub(super) fn apply(mount: &Mounted, undo: &mut Undo, draft: &Draft) -> io::Result<Results> {
+    let round = undo.rounds.len() + 1;
+    undo.record(mount, round, PLAN, &draft.plan)?;
+    let (results, mut summary) = run(mount, &draft.plan, false)?;
+    summary.is_complete &= (draft.problems.iter()).all(|it| matches!(it.1, Problem::Kept(_)));
+    undo.record(mount, round, DONE, &summary)?;
+    Ok(results)
+}
+
+/// Executes the rest of the last round. Only another round can tell whether the undo is complete then.
+pub(super) fn resume(mount: &Mounted, undo: &mut Undo) -> io::Result<Results> {
+    let round = undo.rounds.len();
+    let (results, mut summary) = run(mount, &undo.plan(round)?, true)?;
+    summary.is_complete = false;
+    undo.record(mount, round, DONE, &summary)?;
+    Ok(results)
+}
+
+/// The rounds that a revert has to take back, in that order.
+pub(super) fn to_revert(undo: &Undo) -> Vec<Round> {
+    let rounds = undo.rounds.iter().rev();
+    rounds.filter(|it| !it.is_reverted()).cloned().collect()
+}
+
+pub(super) fn inverse(undo: &Undo, round: &Round) -> io::Result<Plan> {
+    let none = BTreeSet::new();
+    let omitted = round.done.as_ref().map_or(&none, |summary| &summary.kept);
+    Ok(undo.plan(round.number)?.inverse(omitted))
+}
+
+/// Takes back one of [`to_revert`]. `plan`: its [`inverse`].
+pub(super) fn revert(
+    mount: &Mounted,
+    undo: &mut Undo,
+    round: &Round,
+    plan: &Plan,
+) -> io::Result<Results> {
+    if round.reverted.is_some() {
+        undo.reopen_revert(round.number)?;
+    }
+    if !round.is_reverting {
+        undo.record(mount, round.number, REVERT, &())?;
+    }
+    let (results, summary) = run(mount, plan, round.is_reverting || round.done.is_none())?;
+    undo.record(mount, round.number, REVERTED, &summary)?;
+    Ok(results)
+}
+
+fn run(mount: &Mounted, plan: &Plan, may_be_done: bool) -> io::Result<(Results, Summary)> {
+    let outcomes = execute(mount, plan, may_be_done)?;
+    mount.restore_modes()?;
+    let (mut results, mut summary) = (Vec::new(), Summary::default());
+    for (task, outcome) in plan.tasks().zip(outcomes) {
+        match outcome {
+            Outcome::Done => {}
+            Outcome::Kept => summary.kept.extend([task.key()]),
+            Outcome::Failed(_) => summary.failed.extend([task.key()]),
+        }
+        results.extend(task.changes.iter().map(|it| (it.clone(), outcome.clone())));
+    }
+    summary.is_complete = summary.failed.is_empty();
+    Ok((results, summary))
+}

@@ -1,0 +1,226 @@
+//! Finds the burst that a command means, and the earlier undo of it.
+
+use std::slice;
+
+use pitr_failure::{Code, Failure, advice, command};
+use pitr_format::Ts;
+use pitr_foundation::storage::quoted;
+use pitr_foundation::time::{self, Point};
+use pitr_timeline::{LogSource, When};
+
+use super::Request;
+use super::journal::{Target, Undo};
+use crate::bursts::{self, Burst, Choice};
+use crate::search::Archived;
+
+/// What is read before and after the times of a pasted command. Which changes belong to a burst depends on those around it.
+const CONTEXT_MS: u64 = 3600 * 1000;
+
+/// The volume and the times of a command.
+pub(super) struct Search<'a> {
+    pub request: &'a Request,
+    /// The keys of the volume, up to the end of the archive.
+    pub source: LogSource,
+    pub volume: String,
+    pub end: Ts,
+    /// `--since` and `--until`, if one of them is given.
+    pub interval: Option<[Ts; 2]>,
+    /// See [`Target::paths`].
+    pub paths: Vec<String>,
+}
+
+/// Resolves `--since` and `--until`.
+pub(super) fn interval(request: &Request, end: Ts) -> Result<Option<[Ts; 2]>, Failure> {
+    let resolve = |point: &Option<Point>| {
+        let now = request.source.when.now;
+        point
+            .as_ref()
+            .map(|it| it.resolve(now, Some(end)))
+            .transpose()
+    };
+    match (resolve(&request.since)?, resolve(&request.until)?) {
+        (None, None) => Ok(None),
+        (Some(since), Some(until)) if since >= until => Err(Failure::new(
+            Code::BadTime,
+            "`--since` is not before `--until`",
+        )
+        .action("specify a time before the accident, and one after it")),
+        (since, until) => Ok(Some([since.unwrap_or(Ts::ZERO), until.unwrap_or(Ts::MAX)])),
+    }
+}
+
+impl Search<'_> {
+    fn asked(&self) -> Option<[u64; 2]> {
+        self.interval.map(|times| times.map(Ts::get))
+    }
+
+    /// Whether the times of the command are exactly those of a burst.
+    fn is_exact(&self, target: &Target) -> bool {
+        self.asked() == Some(target.period)
+    }
+
+    /// Returns the undos of this path and interval, newest first.
+    pub fn candidates<'u>(&self, undos: &'u [Undo]) -> Vec<&'u Undo> {
+        let mut found: Vec<_> = (undos.iter().rev())
+            .filter(|undo| undo.target().has_any(&self.paths))
+            .filter(|undo| self.asked().is_none_or(|it| undo.target().overlaps(it)))
+            .collect();
+        if found.iter().any(|undo| self.is_exact(undo.target())) {
+            found.retain(|undo| self.is_exact(undo.target()));
+        }
+        found
+    }
+
+    /// With its exact times, an undo is also found by another path.
+    pub fn to_revert<'u>(&self, undos: &'u [Undo]) -> Option<&'u Undo> {
+        let mut found = self.candidates(undos);
+        found.extend((undos.iter().rev()).filter(|undo| self.is_exact(undo.target())));
+        let begun = found.iter().find(|undo| !undo.rounds.is_empty());
+        begun.or(found.first()).copied()
+    }
+
+    /// Returns an undo that needs no search: it was interrupted, or it has the same times.
+    pub fn obvious<'u>(&self, undos: &'u [Undo]) -> Option<&'u Undo> {
+        let candidates = self.candidates(undos);
+        let is_repeated = |undo: &&Undo| {
+            let target = undo.target();
+            let has_same_times = self.asked().is_some() && self.asked() == target.asked;
+            self.is_exact(target) || (has_same_times && !target.may_continue)
+        };
+        let interrupted = candidates.iter().copied().find(|it| it.is_interrupted());
+        interrupted.or(candidates.into_iter().find(is_repeated))
+    }
+
+    /// Returns the undo that a burst belongs to: it is the same burst, or consists of the undo's own changes.
+    pub fn earlier<'u>(&self, undos: &'u [Undo], burst: &Burst) -> Option<&'u Undo> {
+        let new = self.target(burst);
+        let is_guessed = !self.is_exact(&new);
+        let is_same = |undo: &&Undo| {
+            let old = undo.target();
+            let has_grown = old.may_continue && new.period[1] > old.period[1];
+            let is_similar = is_guessed && old.has_any(&self.paths) && !has_grown;
+            // A reverted undo of a larger folder says nothing about what is wanted now.
+            let is_over = undo.is_reverting() && !undo.is_interrupted();
+            old.overlaps(new.period)
+                && (!is_over || old.has_any(&self.paths))
+                && (new.inodes.iter().all(|it| old.includes(it))
+                    || (is_similar && new.inodes.iter().any(|it| old.includes(it))))
+        };
+        undos.iter().rev().find(is_same).or_else(|| {
+            let latest = self
+                .candidates(undos)
+                .into_iter()
+                .find(|it| !it.rounds.is_empty());
+            let is_own = undos.iter().any(|it| it.was_running_at(burst.losses[0]));
+            latest.filter(|_| is_guessed && (is_own || burst.is_routine))
+        })
+    }
+
+    pub fn target(&self, burst: &Burst) -> Target {
+        let counts = &burst.counts;
+        Target {
+            paths: self.paths.clone(),
+            period: [burst.before().get(), burst.last.get()],
+            asked: self.asked().filter(|times| times[1] <= self.end.get()),
+            description: burst.to_string(),
+            may_continue: burst.may_continue,
+            has_overwritten: counts.overwritten.files + counts.truncated.files > 0,
+            inodes: burst.inodes().to_vec(),
+        }
+    }
+
+    /// The arguments that select a burst.
+    pub fn arguments(&self, [before, last]: [Ts; 2]) -> String {
+        let (path, volume) = (quoted(&self.request.path.to_string()), quoted(&self.volume));
+        format!("{path} --since {before} --until {last} --volume {volume}")
+    }
+
+    pub async fn choose(&self) -> Result<Choice, Failure> {
+        let Request { path, options, .. } = self.request;
+        let Some([since, until]) = self.interval else {
+            return bursts::choose(&self.source, &self.volume, slice::from_ref(path), options)
+                .await;
+        };
+        let period = [since, until.min(self.end)];
+        if let (Some(Point::Tso(_)), Some(Point::Tso(_))) =
+            (&self.request.since, &self.request.until)
+        {
+            let later = Ts::compose(period[1].physical_ms() + CONTEXT_MS, 0);
+            let context = [since.earlier(CONTEXT_MS), later.min(self.end)];
+            // The context may have a gap, or too many changes.
+            if let Ok((found, searched)) = self.find(context).await
+                && let Some(choice) = exactly(found, period, searched)
+            {
+                return Ok(choice);
+            }
+        }
+        if since >= period[1] {
+            return Err(self.nothing_found());
+        }
+        let (mut found, searched) = self.find(period).await?;
+        for burst in found
+            .iter_mut()
+            .filter(|it| [it.before(), it.last] == period)
+        {
+            (burst.was_in_progress, burst.may_continue) = (false, false);
+        }
+        let mut choice = exactly(found.clone(), period, searched)
+            .or_else(|| Choice::among(found, searched, false))
+            .ok_or_else(|| self.nothing_found())?;
+        if searched[0] > since && !since.is_zero() {
+            choice.warnings.push(format!(
+                "only the time since {} was searched, because the archive lacks the changes before it",
+                time::line(searched[0])
+            ));
+        }
+        Ok(choice)
+    }
+
+    /// Returns the bursts of a period, and the part of it that the archive has.
+    async fn find(&self, [since, until]: [Ts; 2]) -> Result<(Vec<Burst>, [Ts; 2]), Failure> {
+        let source = LogSource {
+            when: When::at(until),
+            ..self.source.clone()
+        };
+        let archived = Archived::read(&source).await?;
+        let from = since.max(archived.first());
+        let log = archived.open_since(from, &self.request.options).await?;
+        let searching = async {
+            let typed = slice::from_ref(&self.request.path);
+            let (paths, _) = bursts::stored_paths(&log, &self.volume, typed).await?;
+            bursts::find(&log, &self.volume, &paths).await
+        };
+        Ok((log.data().while_read(searching).await?, log.moments()))
+    }
+
+    fn nothing_found(&self) -> Failure {
+        let (path, end) = (&self.request.path, time::line(self.end));
+        let (typed, volume) = (quoted(&path.to_string()), quoted(&self.volume));
+        let what = format!(
+            "nothing was deleted, overwritten or renamed in {path} in that interval; the archive ends at {end}"
+        );
+        Failure::new(Code::KeyNotInLog, what)
+            .effect("nothing was changed")
+            .action(advice![
+                "after a recent accident, wait for the next flush of the log. ",
+                command![
+                    "volumes history",
+                    "{typed} --bursts --volume {volume}",
+                    Archive
+                ],
+                " lists the bursts"
+            ])
+    }
+}
+
+/// Chooses the burst that has exactly this period. The others in that time are its alternatives.
+fn exactly(mut found: Vec<Burst>, period: [Ts; 2], searched: [Ts; 2]) -> Option<Choice> {
+    let position = (found.iter()).position(|it| [it.before(), it.last] == period)?;
+    let burst = found.remove(position);
+    found.retain(|other| other.first <= period[1] && period[0] < other.last);
+    found.insert(0, burst);
+    Some(Choice {
+        reason: "it has these times".to_owned(),
+        ..Choice::among(found, searched, false)?
+    })
+}
