@@ -14,7 +14,7 @@ use serde_json::Value;
 use crate::system::Cluster;
 
 /// Documents of which there is one a line.
-const STREAMS: [&str; 10] = [
+const STREAMS: [&str; 11] = [
     "archive-cat",
     "archive-find",
     "diff",
@@ -25,6 +25,7 @@ const STREAMS: [&str; 10] = [
     "volumes-history",
     "volumes-ls",
     "volumes-recover",
+    "volumes-undo",
 ];
 
 /// What a run of `tikv-pitr` gave.
@@ -151,6 +152,9 @@ fn keeps_its_schema(args: &[&str], ran: &Ran) {
 /// The schema of a verb: its words joined, as far as there is a schema of that name.
 #[track_caller]
 fn schema_of(args: &[&str]) -> String {
+    if args.contains(&"--bursts") {
+        return "volumes-history-bursts".to_owned();
+    }
     let words: Vec<_> = args
         .iter()
         .take_while(|arg| !arg.starts_with('-'))
