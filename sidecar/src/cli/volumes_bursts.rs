@@ -4,6 +4,7 @@ use std::fmt;
 use std::slice;
 
 use pitr_failure::{Code, Exit, Failure, command};
+use pitr_format::Ts;
 use pitr_foundation::time;
 use pitr_juicefs::bursts::{self, Burst, Choice, Removal};
 use pitr_juicefs::diff::Differences;
@@ -80,8 +81,19 @@ pub(super) struct ShownBurst {
     may_be_incomplete: bool,
     /// The command that shows the plan to undo it.
     command: String,
+    /// If it has pauses, it may include other work. These are its parts before and after each of the longest ones.
+    parts: Vec<ShownPart>,
     #[serde(skip)]
     summary: String,
+}
+
+/// The changes of a burst before or after a pause.
+#[derive(Clone, Debug, Serialize, JsonSchema)]
+struct ShownPart {
+    /// What they did, in words.
+    summary: String,
+    /// The command that shows the plan to undo only them.
+    command: String,
 }
 
 /// A number of files and folders.
@@ -138,8 +150,10 @@ async fn list(
     let mut speller = Tree::new(log.data(), volume, from).speller(to);
     let mut ranked: Vec<_> = found.iter().zip(1..).collect();
     ranked.sort_by_key(|(burst, _)| burst.first);
+    let mut doubts = Vec::new();
     for (burst, rank) in ranked {
         let shown = show(burst, rank, volume, &paths, &mut speller).await?;
+        doubts.extend(burst.pause_warning().map(|it| (it, shown.parts.clone())));
         out.print(&Line::Burst(Box::new(shown)))?;
     }
     out.flush();
@@ -149,6 +163,12 @@ async fn list(
         output::say(&format!(
             "the most likely accident began at {first}: {likeliest}"
         ));
+    }
+    for (warning, parts) in doubts {
+        output::say(&format!("warning: {warning}"));
+        for ShownPart { summary, command } in parts {
+            output::say(&format!("to undo only a part ({summary}): `{command}`"));
+        }
     }
     if found.iter().any(|burst| burst.was_in_progress) {
         output::say(
@@ -189,11 +209,19 @@ async fn show(
     let target = narrower.filter(|_| burst.removal != Some(Removal::Renamed));
     let path = shell_word(&speller.text(target.unwrap_or(&burst.folder)).await?);
     let (since, until, volume) = (burst.before(), burst.last, shell_word(volume));
-    let command = output::advice(command![
-        "volumes undo",
-        "{path} --since {since} --until {until} --volume {volume}",
-        Archive
-    ]);
+    let command_for = |[since, until]: [Ts; 2]| {
+        let command = output::advice(command![
+            "volumes undo",
+            "{path} --since {since} --until {until} --volume {volume}",
+            Archive
+        ]);
+        command.trim_matches('`').to_owned()
+    };
+    let parts = burst.divisions.iter().flatten().map(|part| ShownPart {
+        summary: part.counts.to_string(),
+        command: command_for(part.period),
+    });
+    let (command, parts) = (command_for([since, until]), parts.collect());
     let counts = &burst.counts;
     Ok(ShownBurst {
         rank,
@@ -210,7 +238,8 @@ async fn show(
         examples,
         is_routine: burst.is_routine,
         may_be_incomplete: burst.was_in_progress || burst.may_continue,
-        command: command.trim_matches('`').to_owned(),
+        command,
+        parts,
         summary: counts.to_string(),
     })
 }
@@ -249,6 +278,10 @@ pub(super) fn explain_choice(volume: &str, paths: &[VolumePath], choice: &Choice
             "another candidate: {other}, from {first}: --at {}",
             other.before()
         )
+    }));
+    lines.extend(burst.divisions.iter().map(|[_, later]| {
+        let (counts, before) = (later.counts, later.period[0]);
+        format!("if the accident is only the part after a pause ({counts}): --at {before}")
     }));
     lines.join("\n")
 }

@@ -102,33 +102,57 @@ class Accidents(AccidentTest):
         ended = self.volume.now()
         pause()
         self.settle()
-        self.user.run(f"tikv-pitr volumes recover {shlex.quote(scene.PATH)} --to copy {self.archive}")
-        self.assert_tree(folder, self.user.home / "copy")
+        self.assert_tree(folder, self.recover(scene.PATH, began, ended))
 
         model, kept = scene.work_later(before, read_tree(self.root))
         self.settle()
-        damaged, command = read_tree(self.root), self.command_for(scene.PATH, began, ended)
-        plan = self.user.run(command)
-        self.assertEqual(read_tree(self.root), damaged)
-        done = self.user.run(printed_command(plan.stderr, "--yes"))
+        damaged, plans, results = read_tree(self.root), "", ""
+        reverts: list[str] = []
+        for command in self.commands_for(scene.PATH, began, ended):
+            unchanged, plan = read_tree(self.root), self.user.run(command)
+            self.assertEqual(read_tree(self.root), unchanged)
+            done = self.user.run(printed_command(plan.stderr, "--yes"))
+            plans, results = plans + plan.stdout, results + done.stdout
+            reverts.append(printed_command(done.stderr, "--revert"))
         self.assert_tree(model)
-        for output in plan.stdout, done.stdout:
+        for output in plans, results:
             self.assertLessEqual(kept, listed(output, "kept"))
         self.assert_nothing_is_deleted(damaged)
 
-        self.user.run(printed_command(done.stderr, "--revert"))
+        for command in reversed(reverts):
+            self.user.run(command)
         self.assert_tree(damaged)
 
-    def command_for(self, path: str, began: int, ended: int) -> str:
-        """The end of the line that a user chooses, who knows when the accident happened."""
-        output = self.user.run(f"tikv-pitr volumes history {shlex.quote(path)} --bursts {self.archive}").stdout
-        self.assertRegex(output, r"(?m) #+$")
-        bursts = re.findall(r"(?m)  (tikv-pitr volumes undo .* --since (\d+) --until (\d+) .*)$", output)
-        during = [(str(command), int(since), int(until)) for command, since, until in bursts if int(since) < ended and began < int(until)]
-        self.assertEqual(len(during), 1, f"the accident lasted from {began} to {ended}")
-        [(command, since, until)] = during
-        self.assertTrue(began <= since and until <= ended, f"the burst includes work outside of {began} to {ended}")
-        return command
+    def recover(self, path: str, began: int, ended: int) -> pathlib.Path:
+        """On a busy machine an accident has pauses. Another point in time than the chosen one is used only after a warning about that."""
+        command = f"tikv-pitr volumes recover {shlex.quote(path)} {self.archive}"
+        said = self.user.run(f"{command} --to copy").stderr
+        if "may be a part of the same accident" not in said and "may include other work" not in said:
+            return self.user.home / "copy"
+        since = min(since for since, _, _ in self.offered(path, began, ended))
+        if f"--at {since}" not in said:
+            return self.user.home / "copy"
+        self.user.run(f"{command} --to other --at {since}")
+        return self.user.home / "other"
+
+    def offered(self, path: str, began: int, ended: int) -> list[tuple[int, int, str]]:
+        """The times and commands of the bursts, and of their parts, that lie within the accident."""
+        done = self.user.run(f"tikv-pitr volumes history {shlex.quote(path)} --bursts {self.archive}")
+        self.assertRegex(done.stdout, r"(?m) #+$")
+        found = re.findall(r"(tikv-pitr volumes undo [^`\n]* --since (\d+) --until (\d+) [^`\n]*)", done.stdout + done.stderr)
+        during = [(int(since), int(until), str(command)) for command, since, until in found if began <= int(since) and int(until) <= ended]
+        self.assertTrue(during, f"the accident lasted from {began} to {ended}")
+        return during
+
+    def commands_for(self, path: str, began: int, ended: int) -> list[str]:
+        """What a user chooses who knows when the accident happened, the newest first. Without a pause, it is one command."""
+        commands: list[str] = []
+        reached = began
+        for _, until, command in sorted(self.offered(path, began, ended), key=lambda burst: (burst[0], -burst[1])):
+            if until > reached:
+                commands.insert(0, command)
+                reached = until
+        return commands
 
     def assert_nothing_is_deleted(self, earlier: Tree) -> None:
         def contents(tree: Tree) -> collections.Counter[bytes | None]:

@@ -4,7 +4,7 @@ use std::fmt;
 use std::time::Duration;
 
 use pitr_format::Ts;
-use pitr_foundation::size;
+use pitr_foundation::{size, time};
 use pitr_volume::path::VolumePath;
 
 use super::activity::Harm;
@@ -36,6 +36,10 @@ pub struct Burst {
     pub was_in_progress: bool,
     /// The same for the end of the search.
     pub may_continue: bool,
+    /// It may instead be two parts with different causes. Each pair is divided at another pause, the longest first.
+    pub divisions: Vec<[Part; 2]>,
+    /// The searched paths that it has harmed, or the folders above them that it has renamed. Sorted.
+    pub(super) searched: Vec<VolumePath>,
     /// It has only harmed temporary files.
     pub(super) is_temporary: bool,
     /// Sorted.
@@ -47,6 +51,15 @@ pub struct Burst {
     /// When the oldest thing that it has destroyed came to exist.
     pub(super) oldest: Ts,
     pub(super) longest_pause: Duration,
+}
+
+/// The changes of a burst before or after a pause.
+#[derive(Clone, Copy, Debug)]
+pub struct Part {
+    /// The last point in time before them, and their last commit.
+    pub period: [Ts; 2],
+    /// What they did.
+    pub counts: Counts,
 }
 
 /// How a burst has taken away a searched path.
@@ -90,6 +103,18 @@ impl Burst {
         self.first.prev()
     }
 
+    /// The warning for the user if it has [divisions](Burst::divisions).
+    pub fn pause_warning(&self) -> Option<String> {
+        self.divisions.first().map(|[earlier, later]| {
+            format!(
+                "the burst of {} has a pause, so it may include other work: {} before the pause, and {} after it",
+                time::show(self.first).to_second(),
+                earlier.counts,
+                later.counts
+            )
+        })
+    }
+
     /// All that it [includes](Burst::includes), sorted.
     pub(crate) fn inodes(&self) -> &[u64] {
         &self.inodes
@@ -109,6 +134,10 @@ impl Amount {
 }
 
 impl Counts {
+    pub(super) fn has(mut self, harm: Harm) -> bool {
+        self.of_harm(harm).files > 0
+    }
+
     pub(super) fn of_harm(&mut self, harm: Harm) -> &mut Amount {
         match harm {
             Harm::Deleted => &mut self.deleted,

@@ -68,12 +68,18 @@ pub async fn choose_matching(
         let log = archived.open_since(from, options).await?;
         let searched = log.moments()[0];
         let can_widen = searched == from && from > first;
+        let mut doubts = Vec::new();
         let searching = async {
             let (mut stored, _) = stored_paths(&log, volume, paths).await?;
             if let Some(pattern) = pattern {
                 stored = matches_in(&log, volume, stored, pattern).await?;
             }
-            find(&log, volume, &stored).await
+            let found = find(&log, volume, &stored).await?;
+            if paths.len() > 1 || pattern.is_some() {
+                let is_partial = can_widen && pattern.is_none();
+                doubts = paths_of_other_times(&found, if is_partial { &stored[..] } else { &[] });
+            }
+            Ok::<_, Failure>(found)
         };
         let recent_burst = recent.as_ref().map(|choice| choice.burst.clone());
         let found = match (log.data().while_read(searching).await, recent.take()) {
@@ -106,6 +112,7 @@ pub async fn choose_matching(
             choice.warnings.push(missing_before(searched));
         }
         choice.warnings.extend(archived.unflushed());
+        choice.warnings.append(&mut doubts);
         if let Some(newer) =
             recent_burst.filter(|it| !it.is_routine && it.first > choice.burst.last)
         {
@@ -126,6 +133,38 @@ pub async fn choose_matching(
         };
         recent = Some(choice);
     }
+}
+
+/// Warns of searched paths that the first burst has not harmed, because one point in time is used for all. `maybe_older`: those that may
+/// have been harmed before the search.
+pub(super) fn paths_of_other_times(found: &[Burst], maybe_older: &[VolumePath]) -> Vec<String> {
+    let Some((chosen, others)) = found.split_first() else {
+        return Vec::new();
+    };
+    let is_new = |path: &VolumePath, known: &HashSet<Vec<u8>>| {
+        let bytes = path.as_bytes();
+        !known.contains(bytes) && !folders_above(bytes).any(|folder| known.contains(folder))
+    };
+    let key = |path: &VolumePath| path.as_bytes().to_vec();
+    let mut known: HashSet<_> = chosen.searched.iter().map(key).collect();
+    let mut warnings = Vec::new();
+    for other in others.iter().filter(|other| !other.is_routine) {
+        if warnings.len() < MAX_ALTERNATIVES
+            && let Some(path) = other.searched.iter().find(|path| is_new(path, &known))
+        {
+            warnings.push(format!(
+                "{path} was harmed by another burst ({other}), so it may be missing or have the wrong contents: recover it separately with `--at {}`",
+                other.before()
+            ));
+            known.extend(other.searched.iter().map(key));
+        }
+    }
+    if let Some(path) = maybe_older.iter().find(|path| is_new(path, &known)) {
+        warnings.push(format!(
+            "the burst has not harmed all paths, for example not {path}: recover those separately to search for an earlier accident"
+        ));
+    }
+    warnings
 }
 
 /// Returns the paths at or below stored ones that have matched a pattern at any time of the log.
@@ -188,6 +227,7 @@ impl Choice {
                 time::line(to)
             ));
         }
+        warnings.extend(burst.pause_warning());
         if burst.is_routine {
             warnings.push(
                 "only changes that look like ordinary work were found: after a recent accident, wait for the next flush of the log"
@@ -241,7 +281,7 @@ impl Burst {
         let apart = lag(self.first, other.last).max(lag(other.first, self.last));
         let is_related = are_related(self.folder.as_bytes(), other.folder.as_bytes());
         let have_coexisted = other.oldest < self.first && self.oldest < other.first;
-        let is_alike = have_coexisted && self.harm == other.harm;
+        let is_alike = have_coexisted && self.counts.has(other.harm);
         if other.is_routine {
             return is_alike && !other.is_temporary && apart <= PAUSE.max(self.longest_pause * 2);
         }

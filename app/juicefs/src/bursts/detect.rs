@@ -11,7 +11,7 @@ use pitr_volume::path::{self, VolumePath};
 
 use super::activity::{Harm, follows};
 use super::additions;
-use super::burst::{Burst, Counts, Removal};
+use super::burst::{Burst, Counts, Part, Removal};
 use super::changes::{Changes, Hint, Loss};
 use super::groups::{self, MAX_PAUSE};
 use super::places::{Level, common};
@@ -19,6 +19,8 @@ use super::places::{Level, common};
 /// The bursts that are described.
 const MAX_BURSTS: usize = 1_000;
 const MAX_EXAMPLES: usize = 3;
+/// The pauses of a burst at which a division is offered.
+const MAX_DIVISIONS: usize = 3;
 /// Fewer names are the work of a person.
 const MIN_MASS: u64 = 3;
 /// The same for names that change regularly anyway.
@@ -60,8 +62,62 @@ pub(super) fn bursts(changes: &Changes<'_>, period: [Ts; 2]) -> Vec<Burst> {
     groups
         .iter()
         .take(MAX_BURSTS)
-        .map(|(rank, group)| describe(changes, group, rank.class, period))
+        .map(|(rank, group)| {
+            let mut burst = describe(changes, group, rank.class, period);
+            let part = |losses: &[usize]| {
+                let part = describe(changes, losses, rank.class, period);
+                Part {
+                    period: [part.before(), part.last],
+                    counts: part.counts,
+                }
+            };
+            if !burst.is_routine {
+                for position in doubtful_pauses(changes, group) {
+                    let (earlier, later) = group.split_at(position);
+                    burst.divisions.push([part(earlier), part(later)]);
+                }
+            }
+            burst
+        })
         .collect()
+}
+
+/// The positions in a group of the losses after a pause, where joining was a guess. The longest pause is first.
+fn doubtful_pauses(changes: &Changes<'_>, group: &[usize]) -> Vec<usize> {
+    let losses = losses_of(changes, group);
+    let (mut pauses, mut ended) = (Vec::new(), losses[0].ended);
+    for (position, loss) in losses.iter().enumerate().skip(1) {
+        if !follows(ended, loss.began) {
+            pauses.push((lag(loss.began, ended), position));
+        }
+        ended = ended.max(loss.ended);
+    }
+    if pauses.is_empty() {
+        return Vec::new();
+    }
+    pauses.sort_unstable_by_key(|pause| Reverse(*pause));
+    let intervals = groups::intervals(&changes.losses, group);
+    let usual = intervals[(intervals.len() - 1) / 2];
+    let unusual = pauses.partition_point(|(pause, _)| *pause > usual * 2);
+    // A steady pace is evidence of one program only together with its suffix.
+    let has_suffix = losses.iter().any(|loss| loss.pattern.is_distinctive());
+    pauses.truncate(unusual.clamp(usize::from(!has_suffix), MAX_DIVISIONS));
+    pauses.into_iter().map(|(_, position)| position).collect()
+}
+
+/// See [`Burst::searched`].
+fn searched_paths(changes: &Changes<'_>, losses: &[&Loss]) -> Vec<VolumePath> {
+    let (mut paths, mut seen) = (Vec::new(), HashSet::new());
+    for loss in losses {
+        if loss.level != Level::Below {
+            paths.push(changes.path(loss));
+        } else if seen.insert(loss.place) {
+            paths.extend(changes.places.searched_path_of(loss.place));
+        }
+    }
+    paths.sort();
+    paths.dedup();
+    paths
 }
 
 fn losses_of<'c>(changes: &'c Changes<'_>, group: &[usize]) -> Vec<&'c Loss> {
@@ -212,6 +268,8 @@ fn describe(changes: &Changes<'_>, group: &[usize], class: Class, [from, to]: [T
         may_begin_before,
         was_in_progress: may_begin_before && is_in_step(from, first),
         may_continue: !is_gone && losses.len() > 1 && is_in_step(last, to),
+        divisions: Vec::new(),
+        searched: searched_paths(changes, &losses),
         is_temporary: class == Class::Temporary,
         inodes,
         times,

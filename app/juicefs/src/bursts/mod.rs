@@ -35,7 +35,7 @@ mod tests;
 use pitr_failure::{Code, Failure};
 use pitr_volume::path::VolumePath;
 
-pub use self::burst::{Amount, Burst, Counts, Removal};
+pub use self::burst::{Amount, Burst, Counts, Part, Removal};
 use self::changes::Changes;
 pub use self::choice::{Choice, choose, choose_matching};
 pub use self::deletions::{Deletions, find_deletions};

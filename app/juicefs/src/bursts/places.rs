@@ -109,6 +109,14 @@ impl Places {
         Some(place)
     }
 
+    /// The outermost searched path that contains a place.
+    pub fn searched_path_of(&self, place: usize) -> Option<VolumePath> {
+        let names = self.all[place].path.names();
+        (0..=names.len())
+            .map(|depth| VolumePath::of_names(&names[..depth]))
+            .find(|path| self.levels.get(path) == Some(&Level::Path))
+    }
+
     /// The level of a name in a folder.
     pub fn level(&self, folder: usize, name: &[u8]) -> Level {
         let Place { path, level, .. } = &self.all[folder];

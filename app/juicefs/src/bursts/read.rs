@@ -3,7 +3,7 @@
 //! The inodes of a folder are scattered over the volume. A small subtree is therefore read inode by inode, and anything larger by one
 //! pass over the keys of the volume. Then the missing names are looked up.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::mem;
 
 use pitr_failure::{Code, Failure, advice, command};
@@ -81,8 +81,8 @@ impl Reader<'_> {
         if names.iter().any(Vec::is_empty) {
             return Ok(None);
         }
-        // It shows when an undo was running.
-        names.push(vec![UNDO_FOLDER.as_bytes()]);
+        let undo_folders = undo_folders_above(&names);
+        names.extend(undo_folders);
         let (mut collector, mut level) = self.find_tops(&names).await?;
         let mut seen = HashSet::new();
         while !level.is_empty() && !collector.is_full() {
@@ -204,8 +204,40 @@ impl Reader<'_> {
     }
 }
 
+/// They show when an undo was running. Each user has one in the highest folder that they can write.
+fn undo_folders_above<'a>(paths: &[Vec<&'a [u8]>]) -> Vec<Vec<&'a [u8]>> {
+    let folders: BTreeSet<_> = paths
+        .iter()
+        .flat_map(|names| (0..names.len()).map(move |depth| &names[..depth]))
+        .collect();
+    let mut found = Vec::new();
+    for folder in folders {
+        let mut names = folder.to_vec();
+        names.push(UNDO_FOLDER.as_bytes());
+        found.push(names);
+    }
+    found
+}
+
 /// The attributes of an inode, and the folders of its hard links.
 fn range_of_parents(volume: &str, inode: u64) -> KeyRange {
     let (_, end) = keys::parent_range(volume, inode);
     (keys::attributes_key(volume, inode).into(), end)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_folder_of_undos_is_read_once_in_each_folder_above_the_paths() {
+        let paths = ["/home/ann/a", "/home/ann/b"].map(|it| VolumePath::parse(it.as_bytes()));
+        let names: Vec<_> = paths.iter().map(VolumePath::names).collect();
+        let found: Vec<_> = undo_folders_above(&names)
+            .iter()
+            .map(|names| VolumePath::of_names(names).to_string())
+            .collect();
+        let expected = ["", "/home", "/home/ann"].map(|it| format!("{it}/{UNDO_FOLDER}"));
+        assert_eq!(found, expected);
+    }
 }

@@ -8,6 +8,7 @@ use pitr_volume::keys::{self, ROOT_INODE};
 use pitr_volume::path::VolumePath;
 
 use super::changes::Changes;
+use super::choice::paths_of_other_times;
 use super::collector::{Collector, Purpose};
 use super::{Amount, Burst, Choice, Removal, detect, histogram};
 
@@ -216,7 +217,11 @@ impl Volume {
             .collect()
     }
 
-    fn bursts_between(&self, path: &str, [from, to]: [Ts; 2]) -> Vec<Burst> {
+    fn bursts_between(&self, path: &str, period: [Ts; 2]) -> Vec<Burst> {
+        self.bursts_of(&[VolumePath::parse(path.as_bytes())], period)
+    }
+
+    fn bursts_of(&self, paths: &[VolumePath], [from, to]: [Ts; 2]) -> Vec<Burst> {
         let mut collector = Collector::new(from, Purpose::Subtree);
         for (key, all) in &self.keys {
             let versions = &all[..all.partition_point(|(at, _)| *at <= to)];
@@ -235,7 +240,7 @@ impl Volume {
         }
         collector.flush();
         collector.activity.index();
-        let changes = Changes::of(&collector.activity, &[VolumePath::parse(path.as_bytes())]);
+        let changes = Changes::of(&collector.activity, paths);
         detect::bursts(&changes, [from, to])
     }
 
@@ -685,4 +690,69 @@ fn an_undo_of_permissions_and_renames_is_no_accident() {
     let choice = volume.choice("/");
     assert_eq!(files(&choice.burst), [0, 0, 0, 6, 6, 0]);
     assert!(choice.alternatives.is_empty(), "{choice:?}");
+}
+
+#[test]
+fn similar_work_after_a_pause_gets_a_warning_and_each_part_can_be_selected() {
+    for accident in [Accident::Remove, Accident::Overwrite, Accident::Gzip] {
+        let mut volume = Volume::with_photos(9, 15);
+        volume.wait(DAY_MS);
+        let files = volume.list("/photos", FILE);
+        let parts = [&files[..12], &files[12..]].map(|paths| {
+            volume.wait(30_000);
+            let [first, last] = volume.timed(|volume| {
+                for path in paths {
+                    volume.harm(accident, 0, path);
+                }
+            });
+            [first.prev(), last]
+        });
+        let choice = volume.choice("/photos");
+        assert!(choice.warnings[0].contains("other work"), "{choice:?}");
+        assert_eq!(choice.burst.divisions.len(), 1, "{choice:?}");
+        assert_eq!(choice.burst.divisions[0].map(|part| part.period), parts);
+        for (period, names) in parts.into_iter().zip([12, 3]) {
+            let burst = volume.bursts_between("/photos", period).remove(0);
+            assert_eq!(([burst.before(), burst.last], burst.names), (period, names));
+            assert!(burst.divisions.is_empty(), "{burst:?}");
+        }
+    }
+}
+
+#[test]
+fn a_stall_between_the_two_steps_of_the_first_file_gets_a_warning() {
+    for others in 4..8 {
+        let mut volume = Volume::with_photos(10, others + 1);
+        volume.wait(DAY_MS);
+        let files = volume.list("/photos", FILE);
+        volume.write(&files[0], 0, 120);
+        let first = volume.now();
+        volume.pause();
+        volume.rename(&files[0], &format!("{}.locked", files[0]));
+        for path in &files[1..] {
+            volume.harm(Accident::EncryptAndRename, 0, path);
+        }
+        let choice = volume.choice("/photos");
+        assert!(choice.warnings[0].contains("may be missing"), "{choice:?}");
+        assert_eq!(choice.alternatives[0].first, first);
+    }
+}
+
+#[test]
+fn a_listed_path_that_another_burst_has_harmed_is_named_with_its_time() {
+    let mut volume = Volume::with_photos(11, 12);
+    volume.put("/plan.txt", 0o644);
+    volume.put("/notes.txt", 0o644);
+    volume.wait(DAY_MS);
+    volume.write("/plan.txt", 0, 100);
+    let advice = format!("`--at {}`", volume.now().prev());
+    volume.wait(600_000);
+    volume.remove_all("/photos");
+    let paths = ["/notes.txt", "/photos", "/plan.txt"].map(|it| VolumePath::parse(it.as_bytes()));
+    let found = volume.bursts_of(&paths, volume.period());
+    let warnings = paths_of_other_times(&found, &paths);
+    assert_eq!(warnings.len(), 2, "{warnings:?}");
+    assert!(warnings[0].starts_with("/plan.txt") && warnings[0].ends_with(&advice));
+    assert!(warnings[1].contains("/notes.txt"), "{warnings:?}");
+    assert!(paths_of_other_times(&found[..1], &[]).is_empty());
 }
