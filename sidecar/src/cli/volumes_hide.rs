@@ -1,6 +1,7 @@
 //! `volumes hide`: hides contents again that `volumes undelete` showed.
 
 use pitr_failure::Exit;
+use pitr_foundation::plural::counted;
 use pitr_foundation::storage_url::environment;
 use pitr_juicefs::contents::hide::{HiddenAgain, hide};
 use schemars::JsonSchema;
@@ -63,10 +64,14 @@ pub async fn run(args: Args) -> Outcome {
     args.output.show(&report, || {
         let stay = match used {
             0 => String::new(),
-            used => format!("; {used} remain visible because a volume uses them"),
+            used => format!(
+                "; {} in use by a volume stayed visible",
+                counted(used, "object")
+            ),
         };
         format!(
-            "{objects} objects in {} are hidden again{stay}",
+            "hid {} in {} again{stay}",
+            counted(objects, "object"),
             report.bucket
         )
     })?;

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use indicatif::ProgressBar;
 use pitr_failure::{Code, Exit, Failure};
+use pitr_foundation::plural::counted;
 use pitr_foundation::time;
 use pitr_juicefs::recover::{self, Event, Listed, Problem, Recovered, Request, Selection};
 use pitr_volume::path::VolumePath;
@@ -229,10 +230,12 @@ impl Display {
             Event::Warning(text) => say(format!("warning: {text}")),
             Event::Note(text) => say(format!("note: {text}")),
             Event::Undeleted(objects) => say(format!(
-                "{objects} deleted objects were restored in the bucket until the files are copied"
+                "restored {} in the bucket until the files are copied",
+                counted(objects, "deleted object")
             )),
             Event::Copying(names, bytes) => {
-                say(format!("copying {names} files ({})", output::bytes(bytes)));
+                let files = counted(names, "file");
+                say(format!("copying {files} ({})", output::bytes(bytes)));
                 self.names.set((0, names));
                 self.bar.replace(progress::bytes()).finish_and_clear();
                 self.bar.borrow().set_length(bytes);
@@ -259,7 +262,7 @@ impl Display {
                         )),
                     ),
                 };
-                let (path, mut out) = (path.to_string(), self.out.borrow_mut());
+                let (path, mut out) = (path.to_owned(), self.out.borrow_mut());
                 self.bar.borrow().suspend(|| {
                     // Text and numbers can always be printed; a refusal by stdout is reported at the end.
                     let _ = out.print(&Line::File(File { path, state, error }));
@@ -304,14 +307,15 @@ impl fmt::Display for Total {
         }
         write!(
             f,
-            " as of {when} is in {recovered_path}: {copied} files copied and checked ({})",
+            " as of {when} is in {recovered_path}: {} copied and checked ({})",
+            counted(copied, "file"),
             output::bytes(self.bytes)
         )?;
         let others = [
             (self.unchanged, "existed already"),
             (
                 self.without_attributes,
-                "lack their owner or extended attributes",
+                "without their owner or extended attributes",
             ),
             (self.missing, "NOT recovered"),
         ];

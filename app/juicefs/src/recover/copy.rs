@@ -22,6 +22,7 @@ use super::selection::Selected;
 use super::work_dir::{WorkDir, cannot_write};
 use super::{Event, Problem, Request, Tally};
 use crate::contents::check::State;
+use crate::model::spelling::Speller;
 use crate::model::tree::{Node, Tree};
 
 const OWNER_SEARCH: u16 = 0o100;
@@ -39,6 +40,9 @@ pub(super) struct Copier<'a> {
     created: HashSet<u64>,
     /// Folders that it could not create, and why.
     blocked: HashMap<VolumePath, Problem>,
+    speller: Speller<'a>,
+    /// The problems of one batch, until [`Copier::show_problems`].
+    problems: Vec<(VolumePath, Problem)>,
     tally: Tally,
 }
 
@@ -49,6 +53,7 @@ impl<'a> Copier<'a> {
         selected: &'a Selected,
         location: &'a Location,
         work: WorkDir,
+        speller: Speller<'a>,
         events: &'a dyn Fn(Event<'_>),
     ) -> Self {
         let destination = Destination::new(&work.path, request.overwrites);
@@ -62,6 +67,8 @@ impl<'a> Copier<'a> {
             work,
             events,
             blocked: HashMap::new(),
+            speller,
+            problems: Vec::new(),
             tally: Tally::default(),
         }
     }
@@ -97,6 +104,7 @@ impl<'a> Copier<'a> {
                     }
                 }
             }
+            self.show_problems().await?;
             if batch.len() >= BATCH_NAMES {
                 self.copy_batch(reader, std::mem::take(&mut batch)).await?;
             }
@@ -147,7 +155,16 @@ impl<'a> Copier<'a> {
     ) -> Result<(), Failure> {
         let destination = self.destination.clone();
         let mut count = |name: Wanted, placed: io::Result<Placed>| self.count(&name.node, placed);
-        reader.copy(batch, &destination, &mut count).await
+        let copied = reader.copy(batch, &destination, &mut count).await;
+        copied.and(self.show_problems().await)
+    }
+
+    async fn show_problems(&mut self) -> Result<(), Failure> {
+        for (path, problem) in std::mem::take(&mut self.problems) {
+            let text = self.speller.text(&path).await?;
+            (self.events)(Event::Problem(&text, &problem));
+        }
+        Ok(())
     }
 
     fn count(&mut self, node: &Node, placed: io::Result<Placed>) -> Result<(), Failure> {
@@ -203,6 +220,7 @@ impl<'a> Copier<'a> {
         for (node, inode) in &last {
             self.finish_folder(node, inode)?;
         }
+        self.show_problems().await?;
         let root = &self.location.dir;
         let end = || {
             rustix::fs::syncfs(File::open(root)?)?;
@@ -239,7 +257,7 @@ impl<'a> Copier<'a> {
                 self.finish_folder(&node, &inode)?;
             }
         }
-        Ok(())
+        self.show_problems().await
     }
 
     fn finish_folder(&mut self, node: &Node, inode: &Inode) -> Result<(), Failure> {
@@ -282,7 +300,7 @@ impl<'a> Copier<'a> {
 
     fn report(&mut self, node: &Node, problem: Problem) {
         self.tally.add(&problem);
-        (self.events)(Event::Problem(&node.path, &problem));
+        self.problems.push((node.path.clone(), problem.clone()));
         if node.kind == Kind::Folder {
             self.blocked.insert(node.path.clone(), problem);
         } else {

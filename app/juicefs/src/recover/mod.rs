@@ -94,8 +94,8 @@ pub enum Event<'a> {
     Copying(u64, u64),
     /// So many of both are done, in whichever way.
     Progress(u64, u64),
-    /// A name was not recovered.
-    Problem(&'a VolumePath, &'a Problem),
+    /// A name was not recovered. It is given by the text form of its path.
+    Problem(&'a str, &'a Problem),
 }
 
 /// Why a name was not recovered.
@@ -216,7 +216,12 @@ impl Recovered {
 /// Runs a recovery. After an error or an interruption, the same request continues it.
 pub async fn run(request: &Request, events: &dyn Fn(Event<'_>)) -> Result<Recovered, Failure> {
     let begun = begun_recovery(request)?;
-    let Opened { volume, at, log } = opening::open(request, begun.as_ref(), events).await?;
+    let Opened {
+        volume,
+        at,
+        burst_end,
+        log,
+    } = opening::open(request, begun.as_ref(), events).await?;
     for warning in log
         .warnings()
         .iter()
@@ -224,7 +229,7 @@ pub async fn run(request: &Request, events: &dyn Fn(Event<'_>)) -> Result<Recove
     {
         events(Event::Warning(&warning.to_string()));
     }
-    let recovering = recover(request, &log, &volume, at, events);
+    let recovering = recover(request, &log, &volume, at, burst_end, events);
     let recovered = log.data().while_read(recovering).await?;
     let tally = &recovered.tally;
     if tally.copied + tally.unchanged + tally.missing() == 0 && request.at.is_some() {
@@ -246,12 +251,13 @@ fn begun_recovery(request: &Request) -> Result<Option<Identity>, Failure> {
         .filter(|begun| begun.has_selection(&Identity::selection_of(request))))
 }
 
-/// `at`: the point in time of the paths that have none of their own.
+/// `at`: the point in time of the paths that have none of their own. See [`Opened::burst_end`].
 async fn recover(
     request: &Request,
     log: &Differences,
     volume: &str,
     at: Ts,
+    burst_end: Option<Ts>,
     events: &dyn Fn(Event<'_>),
 ) -> Result<Recovered, Failure> {
     let (tree, warn) = (Tree::new(log.data(), volume, at), |text: &str| {
@@ -259,6 +265,13 @@ async fn recover(
     });
     let selected = Selected::find(request, log, &tree, at, events).await?;
     let tops = selected.forest.tops();
+    if request.selection.single().is_some()
+        && let Some(end) = burst_end
+        && let Some((_, top)) = tops.first()
+    {
+        let period = [at, end.min(log.moments()[1])];
+        time::refuse_intact_link(&tree, period, top).await?;
+    }
     let [first, last] = [tops.first(), tops.last()].map(|top| top.map_or(at, |(at, _)| *at));
     let is_folder = tops.iter().any(|(_, top)| top.kind == Kind::Folder);
     let location = Location::of(request, is_folder);
@@ -273,7 +286,8 @@ async fn recover(
     }
     let (names, bytes) = measure(&selected, &tree).await?;
     events(Event::Copying(names, bytes));
-    let mut copier = Copier::new(request, &tree, &selected, &location, work, events);
+    let speller = tree.at(log.moments()[0]).speller(log.moments()[1]);
+    let mut copier = Copier::new(request, &tree, &selected, &location, work, speller, events);
     copier.copy(&mut reader, &availability.unusable).await?;
     availability.hide(&shown_for, &warn).await;
     let mut tally = copier.finish().await?;

@@ -21,6 +21,8 @@ pub(super) struct Opened {
     pub volume: String,
     /// The point in time of the paths that have none of their own.
     pub at: Ts,
+    /// The last commit of the burst, if `at` was chosen by one.
+    pub burst_end: Option<Ts>,
     pub log: Differences,
 }
 
@@ -50,6 +52,7 @@ pub(super) async fn open(
     };
     let selection = &request.selection;
     let own_times = || selection.own_times().filter(|_| request.at.is_none());
+    let mut burst_end = None;
     let at = if request.at.is_some() {
         let timeline = &source.timeline;
         let choice = timeline.choice_for(&when, &source.keys, &source.policy);
@@ -61,7 +64,9 @@ pub(super) async fn open(
     } else {
         let mounts = mounts_of(request, &source, &volume).await?;
         let paths = selection.paths_without_time(&mounts);
-        time::search(request, &source, &volume, &paths, events).await?
+        let [before, end] = time::search(request, &source, &volume, &paths, events).await?;
+        burst_end = Some(end);
+        before
     };
     if let Some(begun) = begun {
         begun.refuse_other(&Identity::of(request, &volume, at), &request.destination)?;
@@ -99,7 +104,12 @@ pub(super) async fn open(
             log
         }
     };
-    Ok(Opened { volume, at, log })
+    Ok(Opened {
+        volume,
+        at,
+        burst_end,
+        log,
+    })
 }
 
 /// Only the settings of the volume identify its mounts. They are looked up only if a path lies in any mount of JuiceFS.

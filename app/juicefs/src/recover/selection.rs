@@ -416,7 +416,7 @@ impl Finder<'_> {
     }
 
     fn report(&mut self, path: &VolumePath, problem: Problem) {
-        (self.events)(Event::Problem(path, &problem));
+        (self.events)(Event::Problem(&path.to_string(), &problem));
         self.problems.push(problem);
     }
 }

@@ -2,20 +2,24 @@
 
 use pitr_failure::{Code, Failure, advice};
 use pitr_format::Ts;
+use pitr_foundation::storage::quoted;
 use pitr_timeline::LogSource;
+use pitr_volume::keys::Kind;
 use pitr_volume::path::VolumePath;
 
 use super::{Event, Request};
 use crate::bursts;
+use crate::model::lookup::LastLink;
+use crate::model::tree::{Node, Tree};
 
-/// Returns the time before the most likely accident at or below the typed paths.
+/// Returns the time before the most likely accident at or below the typed paths, and its last commit.
 pub(super) async fn search(
     request: &Request,
     source: &LogSource,
     volume: &str,
     paths: &[VolumePath],
     events: &dyn Fn(Event<'_>),
-) -> Result<Ts, Failure> {
+) -> Result<[Ts; 2], Failure> {
     let (pattern, options) = (request.selection.pattern(), &request.options);
     let choosing = bursts::choose_matching(source, volume, paths, pattern.as_ref(), options);
     let choice = Box::pin(choosing).await.map_err(|failure| {
@@ -32,5 +36,32 @@ pub(super) async fn search(
     for warning in &choice.warnings {
         events(Event::Warning(warning));
     }
-    Ok(choice.burst.before())
+    Ok([choice.burst.before(), choice.burst.last])
+}
+
+/// A burst is also searched behind a symbolic link, but only the link is copied. Fails if that would recover nothing of the burst.
+/// `tree` is at `before`, and `end` is the last commit of the burst.
+pub(super) async fn refuse_intact_link(
+    tree: &Tree<'_>,
+    [before, end]: [Ts; 2],
+    node: &Node,
+) -> Result<(), Failure> {
+    // The log may end before the burst.
+    if node.kind != Kind::Link || end <= before {
+        return Ok(());
+    }
+    let after = tree.at(end).find(&node.path).await?;
+    if after.is_none_or(|after| after.inode != node.inode) {
+        return Ok(());
+    }
+    let resolving = Box::pin(tree.resolve(&node.path, LastLink::Follow, before));
+    let (link, target) = (&node.path, resolving.await?.node.path);
+    let what =
+        format!("{link} is a symbolic link to {target}, and the burst did not remove the link");
+    Err(Failure::new(Code::BadArguments, what)
+        .effect("nothing was changed")
+        .action(format!(
+            "specify {} to recover the target, or add `--at {before}` to copy only the link",
+            quoted(&target.to_string())
+        )))
 }

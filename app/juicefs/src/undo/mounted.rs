@@ -164,6 +164,8 @@ pub(super) struct Mounted {
     /// The folders that were listed to find renamed ones.
     listed: Mutex<HashSet<u64>>,
     modes: Mutex<RealModes>,
+    /// Held by [`Mounted::enter`].
+    opening: Mutex<()>,
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -203,6 +205,7 @@ impl Mounted {
             cache: Mutex::default(),
             listed: Mutex::default(),
             modes: Mutex::default(),
+            opening: Mutex::default(),
         })
     }
 
@@ -544,8 +547,12 @@ impl Mounted {
 
     /// Makes a folder of this user accessible.
     fn enter(&self, folder: &Handle) -> io::Result<()> {
-        if self.opens_folders
-            && let Some(Seen { stamp, .. }) = self.read(&folder.fd, b"", AtFlags::empty())?
+        if !self.opens_folders {
+            return Ok(());
+        }
+        // Otherwise another thread could open the folder and reset its mode, and this one would then record the old mode again.
+        let _opening = lock(&self.opening);
+        if let Some(Seen { stamp, .. }) = self.read(&folder.fd, b"", AtFlags::empty())?
             && stamp.uid == self.user
             && stamp.mode & OWNER_ACCESS != OWNER_ACCESS
         {

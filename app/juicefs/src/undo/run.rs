@@ -1,6 +1,6 @@
 //! The course of one command.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::ffi::OsStr;
 use std::fs::File;
 use std::io;
@@ -33,6 +33,7 @@ use super::{Event, Report, Request, Status, Tally, UNDO_FOLDER, archive, cannot_
 use crate::bursts::{self, Choice};
 use crate::contents::check::State;
 use crate::diff::Differences;
+use crate::model::tree::Tree;
 use crate::model::volumes;
 use crate::search::Archived;
 
@@ -87,6 +88,7 @@ pub async fn run(request: &Request, events: &dyn Fn(Event<'_>)) -> Result<Report
         lock: None,
         tally: Tally::default(),
         named: HashSet::new(),
+        spellings: HashMap::new(),
     };
     let result = Box::pin(run.run()).await;
     let restored = if request.applies {
@@ -111,6 +113,8 @@ struct Run<'a> {
     tally: Tally,
     /// The paths that were reported as having no contents.
     named: HashSet<String>,
+    /// The texts of the paths that would otherwise look like other ones.
+    spellings: HashMap<String, String>,
 }
 
 /// A signal drops the run, but not its threads.
@@ -195,6 +199,13 @@ impl Run<'_> {
         for warning in &choice.warnings {
             self.warn(warning);
         }
+        for part in burst.divisions.iter().flatten() {
+            let (counts, arguments) = (part.counts, self.search.arguments(part.period));
+            self.note(&advice![
+                "to undo only a part ({counts}): ",
+                command!["volumes undo", "{arguments}", Archive]
+            ]);
+        }
     }
 
     async fn open_log(&self, target: &Target) -> Result<Differences, Failure> {
@@ -233,6 +244,7 @@ impl Run<'_> {
         mut undo: Option<Undo>,
     ) -> Result<Report, Failure> {
         let changes = Arc::new(self.read_changes(log, target).await?);
+        self.spellings = spellings(log, &self.search.volume, &changes).await?;
         let history = Arc::new(self.history(target, undo.as_ref()).await?);
         if self.request.applies && undo.is_none() {
             undo = Some(self.create(target).await?);
@@ -311,14 +323,36 @@ impl Run<'_> {
         round: usize,
     ) -> Result<Draft, Failure> {
         let (changes, history, staged) = (changes.clone(), history.clone(), staged.clone());
-        let draft = self
+        let mut draft = self
             .blocking(move |mount| rounds::draft(mount, &changes, &history, &staged, round))
             .await?;
         if draft.shows_past {
             let why = "the mount shows the files as they were before the burst, so it is a view or a restored copy";
             return Err(discovery::refusal(&self.dir, why));
         }
+        // The journal gets these texts, because a revert does not read the burst.
+        let tasks = draft.plan.stages.iter_mut().flat_map(|it| &mut it.tasks);
+        let problems = draft.problems.iter_mut().map(|(change, _)| change);
+        for change in tasks.flat_map(|task| &mut task.changes).chain(problems) {
+            self.spell(change);
+        }
         Ok(draft)
+    }
+
+    fn spell(&self, change: &mut Change) {
+        for path in change.from.iter_mut().chain([&mut change.path]) {
+            if let Some(text) = self.spellings.get(path.as_str()) {
+                path.clone_from(text);
+            }
+        }
+    }
+
+    fn missing_change(&self, changes: &Changes, item: usize) -> Change {
+        let item = &changes.items[item];
+        let before = changes.object(item).before.as_ref();
+        let mut change = item.change(before.map_or(0, |version| version.stamp.length));
+        self.spell(&mut change);
+        change
     }
 
     /// `None` if nothing is copied.
@@ -339,7 +373,7 @@ impl Run<'_> {
     /// Reports contents that are not in the bucket, without counting them.
     fn name_missing(&self, target: &Target, changes: &Changes, items: &[(usize, State)]) {
         for (item, state) in items {
-            let change = missing_change(changes, *item);
+            let change = self.missing_change(changes, *item);
             (self.events)(Event::Change(&change, Some(&Problem::Contents(*state))));
         }
         if items.iter().any(|(_, state)| *state == State::Hidden) {
@@ -387,7 +421,9 @@ impl Run<'_> {
             );
             Box::pin(copying).await?;
         }
-        let paths = unusable.iter().map(|it| missing_change(changes, it.0).path);
+        let paths: Vec<_> = (unusable.iter())
+            .map(|it| self.missing_change(changes, it.0).path)
+            .collect();
         self.named.extend(paths);
         let shared = changes.clone();
         let (staged, without_attributes) = self
@@ -634,8 +670,22 @@ fn count(plan: &Plan) -> u64 {
     plan.tasks().map(|task| task.changes.len() as u64).sum()
 }
 
-fn missing_change(changes: &Changes, item: usize) -> Change {
-    let item = &changes.items[item];
-    let before = changes.object(item).before.as_ref();
-    item.change(before.map_or(0, |version| version.stamp.length))
+/// See [`Run::spellings`].
+async fn spellings(
+    log: &Differences,
+    volume: &str,
+    changes: &Changes,
+) -> Result<HashMap<String, String>, Failure> {
+    let [from, to] = log.moments();
+    let mut speller = Tree::new(log.data(), volume, from).speller(to);
+    let mut texts = HashMap::new();
+    for object in &changes.objects {
+        for name in object.names().into_iter().flatten() {
+            let (plain, text) = (name.path.to_string(), speller.text(&name.path).await?);
+            if plain != text {
+                texts.insert(plain, text);
+            }
+        }
+    }
+    Ok(texts)
 }

@@ -12,14 +12,15 @@ use std::time::{Duration, SystemTime};
 
 use pitr_volume::keys::Kind;
 use pitr_volume::path::VolumePath;
+use rustix::fs::{AtFlags, CWD, Timespec, Timestamps};
 use tempfile::TempDir;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::changes::{Changes, Folder, Name, Object, Version};
-use super::executor::Outcome;
+use super::executor::{Outcome, execute};
 use super::journal::{self, Target, Undo};
 use super::mounted::Mounted;
-use super::plan::{Problem, Slot, Stamp, Time, staged_name};
+use super::plan::{Problem, Slot, Stamp, Time, Work, staged_name};
 use super::planner::{CHANGED, LATER, MOVED, OCCUPIED, ONLY_COPY, Staged};
 use super::{UNDO_FOLDER, rounds, staging};
 use crate::contents::check::State;
@@ -129,7 +130,20 @@ impl World {
             }
             "mv" => fs::rename(path, self.local(last)),
             "ln" => fs::hard_link(path, self.local(last)),
-            "symlink" => symlink(last, path),
+            "symlink" => {
+                symlink(last, &path)?;
+                // Within one tick of the clock, two links would have the same stamp.
+                let time = Timespec {
+                    tv_sec: self.counter.cast_signed(),
+                    tv_nsec: 0,
+                };
+                let times = Timestamps {
+                    last_access: time,
+                    last_modification: time,
+                };
+                rustix::fs::utimensat(CWD, &path, &times, AtFlags::SYMLINK_NOFOLLOW)
+                    .map_err(Into::into)
+            }
             other => panic!("{other}"),
         }
     }
@@ -699,6 +713,86 @@ fn read_only_folders_are_opened_for_the_run_and_get_their_modes_and_times() {
         let time = (now.mtime(), now.mtime_nsec() as u32);
         assert_eq!(time, folder.version.stamp.modified, "{path}");
     }
+}
+
+#[test]
+fn folders_without_any_permission_are_undone_and_closed_again_by_the_revert() {
+    let mut world = World::with(
+        "mkdir a; mkdir a/b; write a/b/f; write a/g",
+        "chmod a/b/f 700; rm a/g",
+    );
+    // An ordinary user cannot take a snapshot of them.
+    world.run("chmod a/b 0; chmod a 0");
+    for folder in world
+        .after
+        .values_mut()
+        .filter(|it| it.kind == Kind::Folder)
+    {
+        folder.version.stamp.mode = 0;
+    }
+    assert_eq!(world.undo(), Problems::new());
+    world.assert_is(&world.before, "undone");
+
+    assert_eq!(world.revert(), [""; 0]);
+    for path in ["a", "a/b"] {
+        assert_eq!(
+            world.local(path).metadata().unwrap().mode() & 0o777,
+            0,
+            "{path}"
+        );
+        world.run(&format!("chmod {path} 700"));
+    }
+    assert_eq!(world.paths(), "/a /a/b /a/b/f");
+}
+
+/// Only the plan is checked: not every user can set owners, and not every file system has extended attributes.
+#[test]
+fn the_owner_and_extended_attributes_are_reset_unless_the_file_changed_later() {
+    let mut world = World::with("write f", "chmod f 700");
+    let before = &mut world.before.values_mut().next().unwrap().version;
+    before.stamp.uid ^= 1;
+    before.extended = vec![(b"user.tag".to_vec(), b"old".to_vec())];
+    let expected = before.stamp;
+    let (mut changes, mount) = (world.changes(), world.mount(u64::MAX));
+    let draft = |changes: &Changes| {
+        rounds::draft(&mount, changes, &Default::default(), &Staged::new(), 1).unwrap()
+    };
+
+    let plan = draft(&changes).plan;
+    let works: Vec<_> = plan.tasks().map(|task| &task.work).collect();
+    let [Work::Reset(reset)] = &works[..] else {
+        panic!("{works:?}");
+    };
+    assert_eq!(reset.to, expected);
+    assert_eq!(reset.extended.len(), 1);
+    assert_eq!(reset.extended[0].from, None);
+    assert_eq!(reset.extended[0].to.as_ref().unwrap().0, b"old");
+
+    changes.objects[0].has_other_changes = true;
+    let later = draft(&changes);
+    assert_eq!(later.plan.tasks().count(), 0);
+    assert_eq!(later.problems[0].1, Problem::Kept(CHANGED));
+}
+
+#[test]
+fn a_mount_of_a_subfolder_reports_what_was_moved_out_of_it_as_failed() {
+    let world = World::with(
+        "mkdir a; mkdir b; write a/f; write a/g",
+        "mv a/f a/h; mv a/g b/g",
+    );
+    let (dir, path) = (world.local("a"), VolumePath::parse(b"/a"));
+    let mount = Mounted::new(&dir, dir.metadata().unwrap().ino(), path, true, 1).unwrap();
+    let (changes, staged) = (world.changes(), Staged::new());
+    let draft = rounds::draft(&mount, &changes, &Default::default(), &staged, 1).unwrap();
+    let [(change, Problem::Failed(_))] = &draft.problems[..] else {
+        panic!("{:?}", draft.problems);
+    };
+    assert_eq!(change.path, "/a/g");
+    assert_eq!(
+        execute(&mount, &draft.plan, false).unwrap(),
+        [Outcome::Done]
+    );
+    assert_eq!(world.paths(), "/a /a/f /b /b/g");
 }
 
 #[test]
