@@ -9,7 +9,10 @@ use pitr_endpoint::past_cluster::PastCluster;
 use pitr_endpoint::store::PastStore;
 use pitr_endpoint::store::service::{Held, Past};
 use pitr_failure::{Code, Failure};
-use pitr_format::Ts;
+use pitr_format::key::data_key;
+use pitr_format::write_cf::WriteRecord;
+use pitr_format::{EncodedKey, EncodedRange, Ts};
+use pitr_restore_worker::engine::{Engine, EngineCf, EngineError, EngineOp};
 use pitr_restore_worker::restore::Versions;
 use pitr_timeline::{CheckedState, LogSource};
 
@@ -20,6 +23,7 @@ use super::{Options, PastData, Selection};
 pub struct View {
     data: PastData,
     cluster: PastCluster,
+    replaced: Vec<(EncodedKey, Vec<u8>)>,
 }
 
 impl View {
@@ -48,7 +52,13 @@ impl View {
         Ok(View {
             data: selection.into_data(engine).await?,
             cluster,
+            replaced: Vec::new(),
         })
+    }
+
+    /// Serves this value for a key, instead of the one in the archive.
+    pub fn replace(&mut self, key: &[u8], value: Vec<u8>) {
+        self.replaced.push((EncodedKey::encode(key), value));
     }
 
     /// What is shown.
@@ -67,6 +77,7 @@ impl View {
             store: self.cluster.store().clone(),
             cache: self.data.cache.clone(),
             moment: self.plan().restored,
+            replaced: self.replaced.clone(),
         });
         let serving = self.cluster.serve(listener, advertised, security, past);
         let served = self.data.while_read(serving).await;
@@ -79,6 +90,34 @@ struct Reader {
     store: Arc<PastStore>,
     cache: Arc<PartitionCache>,
     moment: Ts,
+    replaced: Vec<(EncodedKey, Vec<u8>)>,
+}
+
+impl Reader {
+    /// Writes the replaced values of a partition as the newest versions. They are gone whenever it was removed from the cache.
+    fn write_replaced(&self, partition: &EncodedRange) -> Result<(), EngineError> {
+        let engine = self.store.engine();
+        for (key, value) in self
+            .replaced
+            .iter()
+            .filter(|(key, _)| partition.contains(key.as_bytes()))
+        {
+            let key = data_key(key.at(self.moment).as_bytes());
+            if engine.get(EngineCf::Default, &key)?.as_ref() != Some(value) {
+                let record = WriteRecord::put(self.moment, None).to_bytes().to_vec();
+                let puts = [
+                    (EngineCf::Default, value.clone()),
+                    (EngineCf::Write, record),
+                ];
+                engine.write(&puts.map(|(cf, value)| EngineOp::Put {
+                    cf,
+                    key: key.clone(),
+                    value,
+                }))?;
+            }
+        }
+        Ok(())
+    }
 }
 
 #[async_trait]
@@ -92,6 +131,8 @@ impl Past for Reader {
         let reading = self.cache.read(&region.start_key).await;
         let held =
             reading.map_err(|reason| format!("the archive cannot be read: {}", reason.what))?;
+        self.write_replaced(&held.keys())
+            .map_err(|error| error.to_string())?;
         Ok(Box::new(held))
     }
 
