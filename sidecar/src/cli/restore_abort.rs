@@ -2,6 +2,7 @@
 
 use pitr_failure::{Code, Failure};
 use pitr_foundation::cluster::Cluster;
+use pitr_foundation::plural::counted;
 use pitr_foundation::storage::quoted;
 use pitr_foundation::storage_url::environment;
 use pitr_juicefs::contents::hide::hide;
@@ -54,8 +55,8 @@ pub(super) async fn run(
     let mut text = format!("deleted the restored volume {:?}", aborted.removed_volume);
     if aborted.hidden_objects > 0 {
         text.push_str(&format!(
-            "\n{} objects that `volumes undelete` had restored are hidden again",
-            aborted.hidden_objects
+            "\nhid {} that `volumes undelete` had restored",
+            counted(aborted.hidden_objects, "object")
         ));
     }
     output.show(&Printed::Aborted(aborted), || text)

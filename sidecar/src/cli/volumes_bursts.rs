@@ -166,8 +166,11 @@ async fn list(
     }
     for (warning, parts) in doubts {
         output::say(&format!("warning: {warning}"));
-        for ShownPart { summary, command } in parts {
-            output::say(&format!("to undo only a part ({summary}): `{command}`"));
+        let sides = ["before", "after"].into_iter().cycle();
+        for (ShownPart { summary, command }, side) in parts.into_iter().zip(sides) {
+            output::say(&format!(
+                "to undo only a part ({summary}, {side} a pause): `{command}`"
+            ));
         }
     }
     if found.iter().any(|burst| burst.was_in_progress) {

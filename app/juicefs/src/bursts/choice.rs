@@ -257,13 +257,15 @@ impl Choice {
         found.sort_by_key(|other| other.first);
 
         let since = time::show(from).to_second();
-        let reason = if found.is_empty() {
+        let reason = if found.is_empty() && burst.is_routine {
+            format!("it is the only burst since {since}")
+        } else if found.is_empty() {
             format!("it is the only burst since {since} apart from ordinary work")
         } else if burst.removal == Some(Removal::Deleted) {
             "it deleted the path itself".to_owned()
         } else {
             format!(
-                "of the bursts since {since}, it harmed the most files, where older files count more"
+                "it harmed more files than any other burst since {since} (older files count more)"
             )
         };
         Some(Choice {

@@ -15,8 +15,9 @@ pub(super) struct Location {
 }
 
 impl Location {
-    /// A folder becomes the destination. So does a file, if that is an existing file, or is new and has its name.
-    pub fn of(request: &Request, is_folder: bool) -> Self {
+    /// A folder becomes the destination. So does a file, if that is an existing file, or is new and has the typed name.
+    /// Otherwise the file gets the `stored` name, which may be in another Unicode form.
+    pub fn of(request: &Request, is_folder: bool, stored: Option<&[u8]>) -> Self {
         let to = &request.destination;
         let Some(name) = request
             .selection
@@ -39,7 +40,7 @@ impl Location {
         if to.is_dir() || !has_name && to.symlink_metadata().is_err() {
             return Location {
                 dir: to.clone(),
-                top: to.join(name),
+                top: to.join(stored.map_or(name, OsStr::from_bytes)),
             };
         }
         let parent = to.parent().filter(|parent| !parent.as_os_str().is_empty());

@@ -242,7 +242,7 @@ pub async fn run(request: &Request, events: &dyn Fn(Event<'_>)) -> Result<Recove
 
 /// Returns the interrupted recovery. Whether the path is a folder depends on the point in time, which is not known yet.
 fn begun_recovery(request: &Request) -> Result<Option<Identity>, Failure> {
-    let dir = Location::of(request, false).dir;
+    let dir = Location::of(request, false, None).dir;
     if dir == request.destination {
         return WorkDir::identity_in(&dir);
     }
@@ -274,7 +274,7 @@ async fn recover(
     }
     let [first, last] = [tops.first(), tops.last()].map(|top| top.map_or(at, |(at, _)| *at));
     let is_folder = tops.iter().any(|(_, top)| top.kind == Kind::Folder);
-    let location = Location::of(request, is_folder);
+    let location = Location::of(request, is_folder, Some(selected.base.name()));
     // Before anything is changed, so that a missing program leaves nothing behind.
     let mut reader = Reader::start(log, volume, first, &request.juicefs, request.threads).await?;
     let work = WorkDir::open(&location.dir, &Identity::of(request, volume, at))?;

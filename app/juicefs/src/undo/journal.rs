@@ -29,7 +29,7 @@ use serde::{Deserialize, Serialize};
 
 use super::UNDO_FOLDER;
 use super::mounted::{Handle, Mounted};
-use super::plan::Plan;
+use super::plan::{Plan, Time};
 use crate::contents::records::recovery_reader;
 
 /// The form that is written.
@@ -270,6 +270,13 @@ impl Undo {
     pub fn is_complete(&self) -> bool {
         let summary = self.rounds.last().and_then(|round| round.done.as_ref());
         !self.is_reverting() && summary.is_some_and(|it| it.is_complete)
+    }
+
+    /// When a round, or its revert, wrote its last record, on the clock of the change times of files. `None`: it was interrupted.
+    pub fn end_of(&self, mount: &Mounted, round: &Round) -> io::Result<Option<Time>> {
+        let kind = if round.is_reverting { REVERTED } else { DONE };
+        let record = mount.stat(&self.dir, name_of(round.number, kind).as_bytes())?;
+        Ok(record.map(|seen| seen.changed))
     }
 
     /// Whether it was executing a plan then, by the times of its records.

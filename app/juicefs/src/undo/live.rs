@@ -8,7 +8,7 @@ use pitr_volume::path::VolumePath;
 use super::UNDO_FOLDER;
 use super::changes::Changes;
 use super::mounted::{Mounted, Seen};
-use super::plan::{Place, Problem, Slot, Stamp};
+use super::plan::{Place, Problem, Slot, Stamp, Time};
 
 /// The names in renamed folders among which later files are looked for. Those are safe anyway, and only listed.
 const MAX_WALKED_NAMES: usize = 10_000;
@@ -37,7 +37,11 @@ pub(super) struct Live {
 
 impl Live {
     /// `touched`: the inodes that undos have placed or changed.
-    pub fn observe(mount: &Mounted, changes: &Changes, touched: &HashSet<u64>) -> io::Result<Self> {
+    pub fn observe(
+        mount: &Mounted,
+        changes: &Changes,
+        touched: &HashMap<u64, Time>,
+    ) -> io::Result<Self> {
         mount.forget_all();
         for (inode, folder) in &changes.folders {
             for slot in &folder.slots {
@@ -163,7 +167,7 @@ impl Live {
     }
 
     /// The undo of a later burst may have restored what this one left.
-    fn find_copies(&mut self, changes: &Changes, touched: &HashSet<u64>) {
+    fn find_copies(&mut self, changes: &Changes, touched: &HashMap<u64, Time>) {
         let versions = changes.objects.iter().filter_map(|it| it.after.as_ref());
         let known: HashSet<_> = changes.objects.iter().map(|object| object.inode).collect();
         for after in versions.filter(|after| !after.stamp.is_folder) {
@@ -175,7 +179,8 @@ impl Live {
                         inode,
                         ..after.stamp
                     };
-                (is_same && touched.contains(&inode) && !known.contains(&inode)).then_some(inode)
+                (is_same && touched.contains_key(&inode) && !known.contains(&inode))
+                    .then_some(inode)
             });
             self.successors
                 .extend(copy.map(|copy| (after.stamp.inode, copy)));

@@ -11,7 +11,7 @@ use pitr_volume::path::VolumePath;
 use super::changes::{Changes, Item, Object, key_of};
 use super::live::Live;
 use super::mounted::Seen;
-use super::plan::{Action, Change, Extended, Problem, Reset, Slot, Stamp, Task, Work};
+use super::plan::{Action, Change, Extended, Problem, Reset, Slot, Stamp, Task, Time, Work};
 
 pub(super) const CHANGED: &str = "it was changed after the burst";
 pub(super) const MOVED: &str = "it was moved or deleted after the burst";
@@ -36,8 +36,8 @@ pub(super) type Staged = HashMap<u64, Result<Stamp, Problem>>;
 pub(super) struct History {
     /// The keys of the items that are undone.
     pub settled: HashSet<u64>,
-    /// Inodes whose change time is ours.
-    pub touched: HashSet<u64>,
+    /// The inodes that undos have placed or changed, each with the latest change time that this can explain.
+    pub touched: HashMap<u64, Time>,
 }
 
 /// A name that has to be prepared before the plan can be executed.
@@ -245,7 +245,8 @@ impl<'a> Planner<'a> {
         }
         // Staging a lost hard link advances the change time.
         let [before, left] = object.names();
-        let is_touched = self.history.touched.contains(&inode)
+        let is_touched = (self.history.touched.get(&inode))
+            .is_some_and(|until| seen.changed <= *until)
             || (!object.is_overwritten && before.len() > left.len());
         let is_same = seen.stamp
             == Stamp {

@@ -37,6 +37,7 @@ pub(super) fn history(
     for undo in undos.iter().filter(is_related) {
         for round in &undo.rounds {
             let (summary, plan) = (round.done.as_ref(), undo.plan(round.number)?);
+            let ended = undo.end_of(mount, round)?.unwrap_or((i64::MAX, 0));
             if current == Some(undo.number) {
                 mount.add_places(&plan.places);
             }
@@ -44,7 +45,10 @@ pub(super) fn history(
                 if summary.is_some_and(|it| it.kept.contains(&task.key())) {
                     continue;
                 }
-                history.touched.extend(task.inodes());
+                for inode in task.inodes() {
+                    let until = history.touched.entry(inode).or_insert(ended);
+                    *until = ended.max(*until);
+                }
                 let is_done = summary.is_some_and(|it| !it.failed.contains(&task.key()));
                 if is_done && current == Some(undo.number) {
                     history.settled.extend(&task.keys);

@@ -220,7 +220,7 @@ fn exactly(mut found: Vec<Burst>, period: [Ts; 2], searched: [Ts; 2]) -> Option<
     found.retain(|other| other.first <= period[1] && period[0] < other.last);
     found.insert(0, burst);
     Some(Choice {
-        reason: "it has these times".to_owned(),
+        reason: "it matches `--since` and `--until`".to_owned(),
         ..Choice::among(found, searched, false)?
     })
 }

@@ -676,6 +676,28 @@ fn a_file_that_is_edited_between_the_kill_and_the_resume_is_kept() {
 }
 
 #[test]
+fn an_edit_after_a_revert_is_kept_even_with_the_same_length_and_modification_time() {
+    let world = World::with("write f", "write f");
+    world.undo();
+    world.revert();
+    let changed = |path: &str| {
+        let found = world.local(path).metadata().unwrap();
+        (found.ctime(), found.ctime_nsec())
+    };
+    let modified = world.local("f").metadata().unwrap().modified().unwrap();
+    let edited = world.text("f").to_uppercase();
+    fs::write(world.local("f"), &edited).unwrap();
+    let file = File::open(world.local("f")).unwrap();
+    file.set_modified(modified).unwrap();
+    // The clock of the file system may advance only every few milliseconds.
+    while changed("f") <= changed(&format!("{UNDO_FOLDER}/1/1.reverted")) {
+        file.set_modified(modified).unwrap();
+    }
+    assert_eq!(world.undo(), kept(&[("/f", CHANGED)]));
+    assert_eq!(world.text("f"), edited);
+}
+
+#[test]
 fn a_revert_keeps_what_changed_after_the_undo() {
     let mut world = World::with("mkdir a; write a/f; write a/g; write h", "rm a; write h");
     world.undo();
