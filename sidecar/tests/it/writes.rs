@@ -16,7 +16,7 @@ use crate::system::{Client, Cluster, Sidecar, Storage, load};
 const LIST: &str = include_str!("../../../docs/writes.md");
 
 /// Calls that change nothing.
-const READS: [&str; 20] = [
+const READS: [&str; 21] = [
     "cdcpb.ChangeData/EventFeedV2",
     "etcdserverpb.Cluster/MemberList",
     "etcdserverpb.KV/Range",
@@ -33,6 +33,8 @@ const READS: [&str; 20] = [
     "pdpb.PD/GetStore",
     "pdpb.PD/ScanRegions",
     "pdpb.PD/Tso",
+    // Only with `RawScan` requests.
+    "tikvpb.Tikv/BatchCommands",
     "tikvpb.Tikv/KvScan",
     "tikvpb.Tikv/KvScanLock",
     "tikvpb.Tikv/MvccGetByKey",

@@ -708,7 +708,8 @@ fn similar_work_after_a_pause_gets_a_warning_and_each_part_can_be_selected() {
             [first.prev(), last]
         });
         let choice = volume.choice("/photos");
-        assert!(choice.warnings[0].contains("other work"), "{choice:?}");
+        let warning = choice.warnings.last().unwrap();
+        assert!(warning.contains("other work"), "{choice:?}");
         assert_eq!(choice.burst.divisions.len(), 1, "{choice:?}");
         assert_eq!(choice.burst.divisions[0].map(|part| part.period), parts);
         for (period, names) in parts.into_iter().zip([12, 3]) {

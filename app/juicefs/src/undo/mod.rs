@@ -29,8 +29,6 @@ mod run;
 mod schedule;
 mod search;
 mod staging;
-#[cfg(test)]
-mod tests;
 
 use std::ffi::OsString;
 use std::io;
@@ -205,3 +203,6 @@ fn cannot_write(path: &VolumePath, error: &io::Error) -> Failure {
         .effect("nothing was deleted, but the undo may be half done")
         .action("check the mount, its free space and its quotas, and run the same command again: it continues where it stopped")
 }
+
+#[cfg(test)]
+mod tests;
