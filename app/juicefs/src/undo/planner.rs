@@ -272,7 +272,7 @@ impl<'a> Planner<'a> {
             state: Ok(false),
         };
         let is_settled = self.history.settled.contains(&item.key);
-        if !is_settled && !(new.is_aside() && successors.contains(&object.inode)) {
+        if !(is_settled || new.is_aside() && successors.contains(&object.inode)) {
             new.state = self.examine(&mut new);
         }
         if new.stamp.is_folder && !new.is_skipped() {
