@@ -137,13 +137,12 @@ fn the_checkpoint_does_not_pass_changes_that_a_resume_without_a_pause_has_discar
 
     let incomplete = world.client.now();
     world.tikv.flush(incomplete, incomplete);
-    wait_until("the progress is rejected", || {
+    wait_until("the store reloads the task", || {
         world.tikv.report();
         assert_eq!(world.global(), reached);
-        let status = world.daemon.page("/status.json");
-        status.contains("only after it has reloaded the task")
+        watch.lock().resumes == 2
     });
-    wait_until("the store reloads the task", || watch.lock().resumes == 2);
+    wait_for_log(&world, "so its log lacks changes");
     assert_eq!(world.global(), reached);
 
     raise_checkpoint(&world);

@@ -36,7 +36,8 @@ class User:
     """Root or an ordinary user, with a home directory, and with both programs in `PATH`."""
 
     def __init__(self, volume: LoggedVolume, uid: int) -> None:
-        self.uid, self.home, programs = uid, volume.place.path("home"), volume.place.path("bin")
+        self.home: pathlib.Path = volume.place.path("home")
+        self.uid, programs = uid, volume.place.path("bin")
         for folder in self.home, programs:
             folder.mkdir()
         os.chown(self.home, uid, uid)
