@@ -388,7 +388,7 @@ impl<'a> Changes<'a> {
                 activity.links[*other].folder == deleted.folder
                     && activity.name(*other).starts_with(name)
             });
-        following
+        let copies: Vec<_> = following
             .filter(|other| {
                 let copy = &activity.links[*other];
                 (deleted.kind, copy.kind) == (Kind::File, Kind::File)
@@ -398,6 +398,17 @@ impl<'a> Changes<'a> {
                     && !follows(deleted.until, copy.until)
             })
             .filter_map(|copy| Some((copy, naming::suffix(name, activity.name(copy))?)))
+            .collect();
+        // Next to `NAME.locked`, `NAME~.locked` is the copy of `NAME~`, even if it is newer.
+        let is_of_longer_name = |suffix: &[u8]| {
+            copies
+                .iter()
+                .any(|(_, other)| suffix.len() > other.len() && suffix.ends_with(other))
+        };
+        copies
+            .iter()
+            .copied()
+            .filter(|(_, suffix)| !is_of_longer_name(suffix))
             .max_by_key(|(copy, _)| activity.links[*copy].from)
     }
 

@@ -617,6 +617,24 @@ fn copies_with_unrelated_names_and_a_ransom_note_are_a_part_of_the_burst() {
 }
 
 #[test]
+fn the_copy_of_a_file_with_a_longer_name_is_not_taken_for_that_of_the_shorter_one() {
+    for ending in ["~", ".bak"] {
+        let mut volume = Volume::with_photos(4, 12);
+        volume.put(&format!("/photos/1/photo-4.jpg{ending}"), 0o644);
+        volume.wait(DAY_MS);
+        let bounds = volume.timed(|volume| {
+            for path in volume.list("/photos", FILE) {
+                volume.harm(Accident::WriteAndDelete, 0, &path);
+            }
+        });
+        let bursts = volume.bursts("/photos");
+        assert_eq!(bursts.len(), 1, "{ending}: {bursts:?}");
+        assert_eq!([bursts[0].first, bursts[0].last], bounds, "{ending}");
+        assert_eq!(files(&bursts[0]), [13, 0, 0, 0, 0, 13], "{ending}");
+    }
+}
+
+#[test]
 fn a_burst_that_touches_an_end_of_the_search_gets_a_warning() {
     let mut volume = Volume::with_photos(5, 12);
     volume.wait(DAY_MS);
