@@ -11,7 +11,7 @@ import re
 import shlex
 import unittest
 from collections.abc import Callable
-from typing import Any
+from typing import Any, NamedTuple
 
 from harness.workplace import JUICEFS, ROOT
 from interop.juicefs import accidents
@@ -22,6 +22,15 @@ from interop.launchers.storages import Minio
 
 FIRST, END = map(int, (os.environ.get("PITR_ACCIDENT_SEEDS") or "0..2").split(".."))
 UNDO_FOLDER = ".tikv-pitr-undo"
+
+
+class Offer(NamedTuple):
+    """A printed command that undoes a burst, or a part of one."""
+
+    since: int
+    until: int
+    command: str
+    is_part: bool
 
 
 def visible(tree: Tree) -> dict[bytes, Any]:
@@ -129,30 +138,34 @@ class Accidents(AccidentTest):
         said = self.user.run(f"{command} --to copy").stderr
         if "may be a part of the same accident" not in said and "may include other work" not in said:
             return self.user.home / "copy"
-        since = min(since for since, _, _ in self.offered(path, began, ended))
+        since = min(offer.since for offer in self.offered(path, began, ended))
         if f"--at {since}" not in said:
             return self.user.home / "copy"
         self.user.run(f"{command} --to other --at {since}")
         return self.user.home / "other"
 
-    def offered(self, path: str, began: int, ended: int) -> list[tuple[int, int, str]]:
+    def offered(self, path: str, began: int, ended: int) -> list[Offer]:
         """The times and commands of the bursts, and of their parts, that lie within the accident."""
         done = self.user.run(f"tikv-pitr volumes history {shlex.quote(path)} --bursts {self.archive}")
         self.assertRegex(done.stdout, r"(?m) #+$")
-        found = re.findall(r"(tikv-pitr volumes undo [^`\n]* --since (\d+) --until (\d+) [^`\n]*)", done.stdout + done.stderr)
-        during = [(int(since), int(until), str(command)) for command, since, until in found if began <= int(since) and int(until) <= ended]
+        # Bursts are listed on standard output; their parts follow the warnings on standard error.
+        found = [
+            Offer(int(since), int(until), command, is_part)
+            for output, is_part in ((done.stdout, False), (done.stderr, True))
+            for command, since, until in re.findall(r"(tikv-pitr volumes undo [^`\n]* --since (\d+) --until (\d+) [^`\n]*)", output)
+        ]
+        during = [offer for offer in found if began <= offer.since and offer.until <= ended]
         self.assertTrue(during, f"the accident lasted from {began} to {ended}")
         return during
 
     def commands_for(self, path: str, began: int, ended: int) -> list[str]:
         """What a user chooses who knows when the accident happened, the newest first. Without a pause, it is one command."""
-        commands: list[str] = []
-        reached = began
-        for _, until, command in sorted(self.offered(path, began, ended), key=lambda burst: (burst[0], -burst[1])):
-            if until > reached:
-                commands.insert(0, command)
-                reached = until
-        return commands
+        taken: list[Offer] = []
+        # After a stall, one burst may lie within the time of another, whose undo does not include its files.
+        for offer in sorted(self.offered(path, began, ended), key=lambda it: (it.is_part, it.since, -it.until)):
+            if not (offer.is_part and any(other.since <= offer.since and offer.until <= other.until for other in taken)):
+                taken.append(offer)
+        return [offer.command for offer in sorted(taken, reverse=True)]
 
     def assert_nothing_is_deleted(self, earlier: Tree) -> None:
         def contents(tree: Tree) -> collections.Counter[bytes | None]:
