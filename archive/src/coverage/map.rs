@@ -4,6 +4,8 @@ use bytes::Bytes;
 use pitr_format::frontier::FrontierMap;
 use pitr_format::{EncodedRange, Ts};
 
+use super::times_in_use::TimesInUse;
+
 /// Keys of a range, for the time after `from` and up to `to`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Stretch {
@@ -100,6 +102,8 @@ pub(super) struct CoverageMap {
     needed: FrontierMap,
     /// Up to where somebody covers each key, holes or not.
     reached: FrontierMap,
+    /// The values of `reached` within `ranges`.
+    times: TimesInUse,
     holes: Stretches,
     unproven: Stretches,
 }
@@ -118,11 +122,18 @@ impl CoverageMap {
         for range in &ranges {
             needed.raise(range, Ts::MAX);
         }
+        let mut times = TimesInUse::default();
+        for (range, value) in needed.steps_in(&EncodedRange::ALL) {
+            if !value.is_zero() {
+                times.add(&range, start);
+            }
+        }
         CoverageMap {
             ranges,
             is_known,
             needed,
             reached: FrontierMap::new(start),
+            times,
             holes: Stretches::default(),
             unproven: Stretches::default(),
         }
@@ -130,7 +141,7 @@ impl CoverageMap {
 
     /// The smallest ts that a key has reached.
     pub fn lowest(&self) -> Ts {
-        self.reached.global(&self.ranges)
+        self.times.lowest()
     }
 
     /// Somebody covers the stretch: for sure, or as far as anybody can tell.
@@ -162,6 +173,13 @@ impl CoverageMap {
         for (range, reached) in self.reached.steps_in(&range) {
             if reached >= to {
                 continue;
+            }
+            if self.is_known {
+                self.times.change(&range, reached, to);
+            } else {
+                for part in self.ranges.iter().filter_map(|it| it.intersect(&range)) {
+                    self.times.change(&part, reached, to);
+                }
             }
             if reached < from {
                 self.holes.push(Stretch {
@@ -288,6 +306,22 @@ mod tests {
 
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(128))]
+
+        #[test]
+        fn the_lowest_time_equals_that_of_a_pass_over_all_ranges(
+            ranges in prop::option::of(prop::collection::vec((0u8..12, 0u8..12), 0..3)),
+            covered in prop::collection::vec((0u8..12, 0u8..12, 5u64..30), 0..30),
+        ) {
+            // Some of these bounds divide the keys of TiDB.
+            let key = |bound: u8| if bound == 0 { 0 } else { b'j' + bound };
+            let keys = |start, end, to| stretch(key(start), key(end), 0, to);
+            let ranges = ranges.map(|it| it.iter().map(|&(start, end)| keys(start, end, 0).range).collect());
+            let mut map = CoverageMap::new(ranges, Ts::new(8));
+            for (start, end, to) in covered {
+                map.cover(&keys(start, end, to), true);
+                prop_assert_eq!(map.lowest(), map.reached.global(&map.ranges));
+            }
+        }
 
         /// Twelve keys, thirty moments: the same as a table that is filled in cell by cell.
         #[test]

@@ -21,6 +21,7 @@ mod past_log;
 mod proof;
 mod scope;
 mod seal_check;
+mod times_in_use;
 mod uncaptured;
 
 use std::path::{Path, PathBuf};
