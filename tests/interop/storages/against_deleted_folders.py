@@ -189,7 +189,7 @@ class Manual(VolumeTest):
 
     def test_the_steps_of_the_manual_bring_a_folder_back_also_when_its_contents_were_deleted(self):
         guides = ROOT / "docs" / "guides"
-        steps = (guides / "deleted-data.md").read_text().partition("## Recover a JuiceFS folder\n")[2].partition("\n## ")[0]
+        steps = (guides / "deleted-data.md").read_text().partition("## Recover a JuiceFS folder\n")[2].partition("\n#")[0]
         recover, diff, view, *copy = re.findall(r"^\$ (.*)", steps, re.M)
         check, undelete, hide = re.findall(r"^\$ (.*)", (guides / "deleted-contents.md").read_text(), re.M)
         before = self.place.path("before")
