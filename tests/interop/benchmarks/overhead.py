@@ -47,6 +47,11 @@ class Window:
         """Excludes the client, whose share would make every ratio look better."""
         return sum(self.cpu.get(name, 0) for name in SERVERS)
 
+    @property
+    def calibrated(self) -> float:
+        """The client does the same work in every setting, so its time measures how fast the machine was during this window."""
+        return self.total / self.cpu["client"]
+
 
 class Setting:
     """A cluster with one store, and one of the SETTINGS."""
@@ -167,6 +172,7 @@ def show(windows: dict[str, list[Window]]) -> None:
         pairs = list(zip(windows[name], windows[ALONE], strict=True))
         goal = f"; goal for the total: at most {GOALS[name]}" if name in GOALS else ""
         print(f"{name:21} total {spread([a.total / b.total for a, b in pairs], 3)}, p99 {spread([a.p99_ms / b.p99_ms for a, b in pairs], 2)}{goal}")
+        print(f"{'':21} total, relative to the client's time: {spread([a.calibrated / b.calibrated for a, b in pairs], 3)}")
 
     print("\nWarnings and errors in the logs of the servers, in all windows:")
     for name, runs in windows.items():
@@ -190,7 +196,8 @@ def compare(settings: list[Setting], args: argparse.Namespace) -> None:
             with setting.profile(number + 1) if args.perf else contextlib.nullcontext():
                 window = setting.measure(rate, max(round(args.seconds / FLUSH_SECONDS), 1))
             windows[setting.name].append(window)
-            print(f"round {number + 1}, {setting.name}: {window.rate:.0f} a second, {window.total:.0f} microseconds, p99 {window.p99_ms:.1f} ms", flush=True)
+            times = ", ".join(f"{process} {used:.0f}" for process, used in window.cpu.items())
+            print(f"round {number + 1}, {setting.name}: {window.rate:.0f} a second, {times} microseconds, p99 {window.p99_ms:.1f} ms", flush=True)
 
     show(windows)
 
