@@ -15,7 +15,7 @@ use pitr_foundation::storage_url::environment;
 use pitr_proto::backup::StreamBackupTaskInfo;
 use pitr_proto::backup::storage_backend::Backend;
 use pitr_restore_worker::base::Base;
-use pitr_storage::cloud::CloudAccess;
+use pitr_storage::cloud::{CloudAccess, ConnectionPool};
 use pitr_storage::{SharedStorage, StorageError};
 use pitr_timeline::{Timeline, base, lineage, snapshot_folders};
 
@@ -25,7 +25,7 @@ use crate::serve::OpenStorage;
 
 /// Begins the variables with the credentials of the second copy, as in `TIKV_PITR_COPY_AWS_ACCESS_KEY_ID`.
 const COPY_PREFIX: &str = "TIKV_PITR_COPY_";
-/// How long a storage client is reused. A new one reads the credentials again.
+/// How long a storage client is reused. A new one reads the credentials again, and uses the same connections.
 const CLIENT_LIFETIME: Duration = Duration::from_secs(60);
 /// The clients that are cached at most. Each task has its own.
 const MAX_CLIENTS: usize = 32;
@@ -72,21 +72,22 @@ pub fn open_task(info: &StreamBackupTaskInfo) -> Result<SharedStorage, StorageEr
 }
 
 /// [`open_task`] with the settings of `serve`. The environment is read each time: files that it names may be there by
-/// now.
+/// now. The storages share their connections.
 pub fn opener(config: &Config) -> OpenStorage {
     let config = config.clone();
+    let connections = ConnectionPool::default();
     Arc::new(move |info| {
-        let archive = open_for_serve(info, &config.storage)?;
+        let archive = open_for_serve(info, &config.storage, &connections)?;
         Ok(with_keys(archive, info, &keys_of(&config)))
     })
 }
 
-/// Like [`opener`], for frequent callers: they share the client of a remote storage, and thus its connections.
-pub(crate) fn caching_opener(config: &Config) -> OpenStorage {
+/// Like [`opener`], for frequent callers: they share the client of a remote storage, and thus its temporary credentials.
+pub(crate) fn caching_opener(config: &Config, connections: ConnectionPool) -> OpenStorage {
     let config = config.clone();
     let cache = ClientCache(Mutex::default());
     Arc::new(move |info| {
-        let open = || open_for_serve(info, &config.storage);
+        let open = || open_for_serve(info, &config.storage, &connections);
         let backend = info.storage.as_ref().and_then(|it| it.backend.as_ref());
         let archive = match backend {
             Some(Backend::Local(_)) => open()?,
@@ -147,8 +148,9 @@ fn with_keys(archive: SharedStorage, info: &StreamBackupTaskInfo, own: &Keys) ->
 fn open_for_serve(
     info: &StreamBackupTaskInfo,
     config: &StorageConfig,
+    connections: &ConnectionPool,
 ) -> Result<SharedStorage, StorageError> {
-    let mut clouds = environment_of(config);
+    let mut clouds = pooled_environment(config, connections);
     // A task without a region was written for that of the environment, or for the usual one.
     clouds.profile_region = None;
     let storage = pitr_foundation::storage::open_task(info, &clouds);
@@ -173,6 +175,16 @@ pub fn environment_of(config: &StorageConfig) -> CloudAccess {
         tracing::warn!("the identity of this machine is used for storages: {reason}");
     }
     clouds.network.ca_path.clone_from(&config.ca_path);
+    clouds
+}
+
+/// [`environment_of`] for callers that open a storage repeatedly.
+pub(crate) fn pooled_environment(
+    config: &StorageConfig,
+    connections: &ConnectionPool,
+) -> CloudAccess {
+    let mut clouds = environment_of(config);
+    clouds.network.connections = Some(connections.clone());
     clouds
 }
 

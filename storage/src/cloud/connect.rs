@@ -5,6 +5,7 @@
 //! process that has none of its own asks for that of the machine.
 
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use object_store::aws::{
     AmazonS3, AmazonS3Builder, AmazonS3ConfigKey, AwsCredential, AwsCredentialProvider, Checksum,
@@ -35,6 +36,10 @@ use super::temporary::end_of_sas;
 use super::{CloudLocation, CloudOptions, Secret, object_lock, profile, regions};
 
 type Store = Arc<dyn ObjectStore>;
+
+/// Longer than the intervals of flushes and periodic reads. A connection that is dropped silently does not last that long: the HTTP
+/// client sends TCP keepalive probes every 15 s.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// A client, and what must never be shown.
 pub(super) struct Connection {
@@ -607,12 +612,13 @@ fn client_options(endpoint: &str, options: &CloudOptions) -> ClientOptions {
         .with_allow_http(scheme.eq_ignore_ascii_case("http"))
         .with_timeout(options.request_timeout)
         .with_connect_timeout(options.connect_timeout)
+        .with_pool_idle_timeout(IDLE_TIMEOUT)
 }
 
 fn retries(options: &CloudOptions) -> RetryConfig {
     RetryConfig {
         backoff: BackoffConfig {
-            max_backoff: std::time::Duration::from_secs(10),
+            max_backoff: Duration::from_secs(10),
             ..Default::default()
         },
         max_retries: options.max_retries,

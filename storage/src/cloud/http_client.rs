@@ -132,7 +132,10 @@ struct Clients {
 impl Clients {
     fn new(connector: &Connector, options: &ClientOptions) -> object_store::Result<Self> {
         let (options, authorities) = trusting(&connector.network, options)?;
-        let connect = |options: &ClientOptions| connector.inner.connect(options);
+        let connect = |options: &ClientOptions| match &connector.network.connections {
+            Some(pool) => pool.client(connector.inner.as_ref(), options, &authorities),
+            None => connector.inner.connect(options),
+        };
         let Some(proxies) = &connector.network.proxies else {
             return Ok(Self {
                 direct: connect(&options)?,
@@ -245,7 +248,13 @@ impl Service {
             .ca_path
             .is_some()
             .then(|| request.clone());
-        match self.send_once(&self.clients(), request).await {
+        let answer = self.send_once(&self.clients(), request).await;
+        match (&self.connector.network.connections, &answer) {
+            // Only a new client reads the authorities of the system again.
+            (Some(pool), Err(error)) if is_about_certificates(error) => pool.clear(),
+            _ => {}
+        }
+        match answer {
             // The file may have been replaced since it was read.
             Err(error) if is_about_certificates(&error) => match (kept, self.trust_anew()) {
                 (Some(request), Some(clients)) => self.send_once(&clients, request).await,

@@ -20,6 +20,7 @@ mod agent;
 mod answers;
 #[cfg(feature = "cloud")]
 mod connect;
+mod connection_pool;
 #[cfg(feature = "cloud")]
 mod google;
 #[cfg(feature = "cloud")]
@@ -62,6 +63,8 @@ use pitr_proto::backup::storage_backend::Backend;
 
 pub use crate::redact::Secret;
 pub use access::{AwsIdentity, AzureIdentity, CloudAccess, GoogleIdentity, Token};
+#[doc(hidden)]
+pub use connection_pool::ConnectionPool;
 #[cfg(feature = "cloud")]
 pub use kms::{Kms, KmsError};
 pub use network::{Network, Proxies};

@@ -6,7 +6,7 @@ use std::fmt;
 use std::net::IpAddr;
 use std::path::PathBuf;
 
-use super::Secret;
+use super::{ConnectionPool, Secret};
 
 /// What stands between this process and its storages.
 #[derive(Clone, Debug, Default)]
@@ -16,6 +16,9 @@ pub struct Network {
     pub ca_path: Option<PathBuf>,
     /// Without them the HTTP client looks for proxies itself.
     pub proxies: Option<Proxies>,
+    /// Without it, each storage has its own connections.
+    #[doc(hidden)]
+    pub connections: Option<ConnectionPool>,
 }
 
 /// The proxies of an environment.

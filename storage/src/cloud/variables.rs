@@ -59,6 +59,7 @@ impl CloudAccess {
             profile_region: profiles(text).region_of(&profile_name(text)),
             sts_endpoint: text("AWS_ENDPOINT_URL_STS"),
             network: Network {
+                connections: None,
                 ca_path: None,
                 proxies: Some(Proxies::from_variables(text)),
             },

@@ -5,6 +5,7 @@ mod cloud_suite;
 mod cloud_urls;
 mod clouds;
 mod conformance;
+mod connections;
 mod crash;
 mod credentials;
 mod fault;

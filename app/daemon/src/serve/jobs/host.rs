@@ -98,7 +98,10 @@ impl SourceCluster for TaskHost {
     async fn ensure_snapshot(&self, max_age: Duration) -> Result<Option<SnapshotReport>, Failure> {
         let request = Request {
             storage: self.task.info.storage.clone().unwrap_or_default(),
-            clouds: storage::environment_of(&self.runner.config.storage),
+            clouds: storage::pooled_environment(
+                &self.runner.config.storage,
+                &self.runner.connections,
+            ),
             ranges: self.task.ranges.clone(),
             at: None,
             archive: None,

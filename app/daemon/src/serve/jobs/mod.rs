@@ -31,6 +31,7 @@ use pitr_jobs::{
 use pitr_operations::log::compact;
 use pitr_operations::log::job_reports::JobSettings;
 use pitr_operations::snapshot::derived_snapshot::growth::MIN_CHANGES;
+use pitr_storage::cloud::ConnectionPool;
 
 use super::OpenStorage;
 use super::reporting::Reports;
@@ -49,6 +50,7 @@ pub(super) struct JobRunner {
     cluster: Cluster,
     config: Arc<Config>,
     open_storage: OpenStorage,
+    connections: ConnectionPool,
     reports: Reports,
     memory: JobMemory,
 }
@@ -62,10 +64,12 @@ impl JobRunner {
         budget: Arc<MemoryBudget>,
     ) -> Self {
         let temp_dir = config.temp_path.clone().unwrap_or_else(std::env::temp_dir);
+        let connections = ConnectionPool::default();
         JobRunner {
             cluster: cluster.clone(),
             config: Arc::new(config.clone()),
-            open_storage: storage::caching_opener(config),
+            open_storage: storage::caching_opener(config, connections.clone()),
+            connections,
             reports: reports.clone(),
             memory: JobMemory::new(budget, temp_dir),
         }
@@ -172,7 +176,9 @@ impl JobRunner {
     fn br_backups(&self) -> Option<BrBackups> {
         let (config, url) = (&self.config, self.config.br_backups.clone()?);
         let (shown, settings) = (url.clone().into(), config.storage.clone());
-        let open = move || Ok(storage::environment_of(&settings).open(url.location()?)?);
+        let connections = self.connections.clone();
+        let open =
+            move || Ok(storage::pooled_environment(&settings, &connections).open(url.location()?)?);
         Some(BrBackups::new(
             shown,
             open,
