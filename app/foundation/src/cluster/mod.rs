@@ -25,6 +25,7 @@ use pitr_format::Ts;
 use tokio::time::timeout;
 
 use self::counters::CounterPublishers;
+use self::pages::PageClient;
 use self::store_metrics::StoreMetrics;
 use crate::time;
 
@@ -37,6 +38,8 @@ pub struct Cluster {
     clients: Clients,
     /// Shared, so that a caller that runs once per region or partition does not connect to the stores each time.
     kv_client: KvClient,
+    /// Shared, so that each audit of a store's regions uses the connection of the previous one.
+    region_lists: PageClient,
     /// The metrics of its stores.
     pub metrics: StoreMetrics,
     /// Brings the request counters among those metrics up to date.
@@ -50,6 +53,7 @@ impl Cluster {
         Ok(Cluster {
             kv_client: KvClient::new(clients.pd.clone()),
             clients,
+            region_lists: PageClient::persistent(security),
             metrics: StoreMetrics::new(security.clone()),
             counter_publishers: CounterPublishers::new(security.clone()),
         })

@@ -11,10 +11,10 @@ use std::time::Duration;
 use axum::body::{Body, Bytes, to_bytes};
 use axum::http::header::{ACCEPT_ENCODING, CONTENT_ENCODING, CONTENT_TYPE};
 use axum::http::uri::InvalidUri;
-use axum::http::{Request, StatusCode};
+use axum::http::{Method, Request, Response, StatusCode};
 use flate2::bufread::MultiGzDecoder;
-use hyper_util::client::legacy::Client;
-use hyper_util::rt::TokioExecutor;
+use hyper_util::client::legacy::{Client, Error as ClientError};
+use hyper_util::rt::{TokioExecutor, TokioTimer};
 use pitr_cluster::net::normalize;
 use pitr_cluster::tls::{Connector, Security};
 use pitr_failure::{Code, Failure};
@@ -39,6 +39,8 @@ const REGION_LIST_LIMITS: (usize, Duration) = (128 << 20, Duration::from_secs(30
 /// The pages that a client processes at a time. A new coordinator reads those of all stores at once, and a thread for each would take
 /// the processors from the rest of the process.
 const PROCESSING_THREADS: usize = 4;
+/// How long a persistent client keeps an unused connection: far longer than between two audits of a store's regions.
+const PERSISTENT_IDLE_TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// The encoding of a compressed page.
 pub(super) const GZIP: &str = "gzip";
@@ -107,7 +109,7 @@ impl<'a> PdApi<'a> {
 /// A page of PD's API that lists regions; else why there is none.
 pub async fn region_list(cluster: &Cluster, path: &str) -> Result<Bytes, String> {
     let address = cluster.pd.urls().into_iter().next().unwrap_or_default();
-    let client = PageClient::new(cluster.pd.security());
+    let client = &cluster.region_lists;
     client.get(REGION_LIST_LIMITS, &address, path, GZIP).await
 }
 
@@ -128,6 +130,7 @@ pub(super) struct PageClient {
     security: Security,
     http: Client<Connector, Body>,
     threads: Arc<Semaphore>,
+    is_persistent: bool,
 }
 
 impl PageClient {
@@ -136,7 +139,34 @@ impl PageClient {
             security: security.clone(),
             http: Client::builder(TokioExecutor::new()).build(security.http(PATIENCE)),
             threads: Arc::new(Semaphore::new(PROCESSING_THREADS)),
+            is_persistent: false,
         }
+    }
+
+    /// A client for reads that are minutes apart.
+    pub fn persistent(security: &Security) -> Self {
+        PageClient {
+            http: Client::builder(TokioExecutor::new())
+                .pool_timer(TokioTimer::new())
+                .pool_idle_timeout(PERSISTENT_IDLE_TIMEOUT)
+                .pool_max_idle_per_host(1)
+                .build(security.http(PATIENCE)),
+            is_persistent: true,
+            ..Self::new(security)
+        }
+    }
+
+    /// The only idle connection of a persistent client may have broken unnoticed. So a read that gets no response is repeated once.
+    async fn request(&self, request: Request<Body>) -> Result<Response<Body>, ClientError> {
+        let (head, body) = request.into_parts();
+        let repetition = (self.is_persistent && head.method == Method::GET)
+            .then(|| Request::from_parts(head.clone(), Body::empty()));
+        let first = self.http.request(Request::from_parts(head, body)).await;
+        let response = match (first, repetition) {
+            (Err(error), Some(request)) if !error.is_connect() => self.http.request(request).await,
+            (first, _) => first,
+        };
+        Ok(response?.map(Body::new))
     }
 
     /// Runs `work` outside of the runtime, whose threads the pages of a large cluster would occupy for seconds.
@@ -192,7 +222,7 @@ async fn exchange(
     let mut request = request.map_err(|error| error.to_string())?;
     let url = format!("{host}{}", request.uri());
     *request.uri_mut() = url.parse().map_err(|error: InvalidUri| error.to_string())?;
-    let answer = client.http.request(request).await;
+    let answer = client.request(request).await;
     let answer = answer.map_err(|error| pitr_failure::chain(&error))?;
     if answer.status() != StatusCode::OK {
         return Err(format!("status {}", answer.status()));
@@ -235,7 +265,7 @@ fn parse<T: DeserializeOwned>(page: &[u8]) -> Result<T, String> {
 mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering};
 
-    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
     use tokio::net::{TcpListener, TcpSocket};
 
     use super::*;
@@ -314,6 +344,58 @@ mod tests {
             let failure = served(encoding, body).await.unwrap_err();
             assert!(failure.what.contains(cause), "{failure}");
         }
+    }
+
+    /// Reads three pages, five minutes apart, from a server that closes a connection at the request after `max_answers`. Returns how
+    /// many reads succeeded, and how many connections they opened.
+    async fn read_rarely(max_answers: usize) -> (usize, usize) {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        let connections = Arc::new(AtomicUsize::new(0));
+        let accepted = connections.clone();
+        let server = tokio::spawn(async move {
+            loop {
+                let mut stream = BufReader::new(listener.accept().await.unwrap().0);
+                accepted.fetch_add(1, Ordering::SeqCst);
+                tokio::spawn(async move {
+                    let (mut line, mut answers) = (String::new(), 0);
+                    while stream.read_line(&mut line).await.unwrap_or(0) > 0 {
+                        if std::mem::take(&mut line) != "\r\n" {
+                            continue;
+                        }
+                        if answers == max_answers {
+                            return;
+                        }
+                        answers += 1;
+                        let ok = b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\n{}";
+                        stream.write_all(ok).await.unwrap();
+                    }
+                });
+            }
+        });
+
+        let client = PageClient::persistent(&Security::default());
+        let mut pages = 0;
+        for _ in 0..3 {
+            let page = client.get(REGION_LIST_LIMITS, &address, "/", GZIP).await;
+            pages += usize::from(page.is_ok());
+            tokio::time::pause();
+            tokio::time::sleep(Duration::from_secs(300)).await;
+            tokio::time::resume();
+        }
+        server.abort();
+        (pages, connections.load(Ordering::SeqCst))
+    }
+
+    #[tokio::test]
+    async fn rare_reads_share_one_connection() {
+        assert_eq!(read_rarely(usize::MAX).await, (3, 1));
+    }
+
+    #[tokio::test]
+    async fn a_read_on_a_stale_connection_is_repeated_once() {
+        assert_eq!(read_rarely(1).await, (3, 3));
+        assert_eq!(read_rarely(0).await, (0, 6));
     }
 
     #[tokio::test]

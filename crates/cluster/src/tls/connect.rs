@@ -22,6 +22,10 @@ use super::{Credentials, Security};
 type Cause = Box<dyn std::error::Error + Send + Sync>;
 type Stream = MaybeHttpsStream<TokioIo<TcpStream>>;
 
+/// HTTP/1.1 has no pings. TCP probes keep a firewall from dropping an idle connection, and close one that was dropped.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(15);
+const KEEPALIVE_PROBES: u32 = 3;
+
 /// Makes connections; each with the certificates that are there when it begins.
 #[derive(Clone)]
 pub struct Connector {
@@ -51,7 +55,13 @@ impl Security {
 
     /// Makes connections for HTTP/1.1.
     pub fn http(&self, tcp_timeout: Duration) -> Connector {
-        self.connector(b"http/1.1", tcp_timeout)
+        let mut connector = self.connector(b"http/1.1", tcp_timeout);
+        connector.tcp.set_keepalive(Some(KEEPALIVE_INTERVAL));
+        connector
+            .tcp
+            .set_keepalive_interval(Some(KEEPALIVE_INTERVAL));
+        connector.tcp.set_keepalive_retries(Some(KEEPALIVE_PROBES));
+        connector
     }
 
     fn connector(&self, protocol: &'static [u8], tcp_timeout: Duration) -> Connector {
