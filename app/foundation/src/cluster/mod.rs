@@ -11,6 +11,7 @@ pub mod raw_keys;
 pub mod reachability;
 pub mod scan;
 pub mod store_metrics;
+mod streamed_list;
 pub mod tidb;
 
 use std::ops::Deref;

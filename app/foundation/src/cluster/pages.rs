@@ -11,11 +11,12 @@ use std::time::Duration;
 use axum::body::{Body, Bytes, to_bytes};
 use axum::http::header::{ACCEPT_ENCODING, CONTENT_ENCODING, CONTENT_TYPE};
 use axum::http::uri::InvalidUri;
-use axum::http::{Request, StatusCode};
+use axum::http::{HeaderMap, Request, StatusCode};
 use flate2::bufread::MultiGzDecoder;
 use hyper_util::client::legacy::Client;
 use hyper_util::rt::TokioExecutor;
 use pitr_cluster::net::normalize;
+use pitr_cluster::regions::ListError;
 use pitr_cluster::tls::{Connector, Security};
 use pitr_failure::{Code, Failure};
 use serde::de::DeserializeOwned;
@@ -24,7 +25,7 @@ use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, streamed_list};
 
 /// Longest time for the whole exchange.
 const PATIENCE: Duration = Duration::from_secs(3);
@@ -34,8 +35,6 @@ const LARGEST: usize = 1 << 20;
 const LARGEST_METRICS: usize = 64 << 20;
 /// An overloaded store renders them slowly, and a seal proves nothing without them.
 const METRICS_TIMEOUT: Duration = Duration::from_secs(30);
-/// The size and time limits for a list of regions, each of which takes about 550 bytes.
-const REGION_LIST_LIMITS: (usize, Duration) = (128 << 20, Duration::from_secs(30));
 /// The pages that a client processes at a time. A new coordinator reads those of all stores at once, and a thread for each would take
 /// the processors from the rest of the process.
 const PROCESSING_THREADS: usize = 4;
@@ -104,11 +103,23 @@ impl<'a> PdApi<'a> {
     }
 }
 
-/// A page of PD's API that lists regions; else why there is none.
-pub async fn region_list(cluster: &Cluster, path: &str) -> Result<Bytes, String> {
+/// Passes a page of PD's API that lists regions to `parse` while it arrives. That runs on a blocking thread.
+pub async fn region_list<T: Send + 'static>(
+    cluster: &Cluster,
+    path: &str,
+    parse: impl FnOnce(&mut dyn Read) -> Result<T, ListError> + Send + 'static,
+) -> Result<T, ListError> {
     let address = cluster.pd.urls().into_iter().next().unwrap_or_default();
     let client = PageClient::new(cluster.pd.security());
-    client.get(REGION_LIST_LIMITS, &address, path, GZIP).await
+    let request = Request::get(path)
+        .header(ACCEPT_ENCODING, GZIP)
+        .body(Body::empty());
+    let request = addressed(&client, &address, request).map_err(ListError::Transient)?;
+    let response = async {
+        let response = client.http.request(request).await;
+        response.map(|response| response.map(Body::new))
+    };
+    streamed_list::read(response, parse).await
 }
 
 /// Sends a JSON document to PD's API.
@@ -182,30 +193,48 @@ where
     timeout(limit, answer).await.map_err(late)?
 }
 
+fn addressed(
+    client: &PageClient,
+    address: &str,
+    request: Result<Request<Body>, axum::http::Error>,
+) -> Result<Request<Body>, String> {
+    let host = normalize(&client.security, address).map_err(|error| error.to_string())?;
+    let mut request = request.map_err(|error| error.to_string())?;
+    let url = format!("{host}{}", request.uri());
+    *request.uri_mut() = url.parse().map_err(|error: InvalidUri| error.to_string())?;
+    Ok(request)
+}
+
 async fn exchange(
     largest: usize,
     client: &PageClient,
     address: &str,
     request: Result<Request<Body>, axum::http::Error>,
 ) -> Result<Bytes, String> {
-    let host = normalize(&client.security, address).map_err(|error| error.to_string())?;
-    let mut request = request.map_err(|error| error.to_string())?;
-    let url = format!("{host}{}", request.uri());
-    *request.uri_mut() = url.parse().map_err(|error: InvalidUri| error.to_string())?;
+    let request = addressed(client, address, request)?;
     let answer = client.http.request(request).await;
     let answer = answer.map_err(|error| pitr_failure::chain(&error))?;
     if answer.status() != StatusCode::OK {
         return Err(format!("status {}", answer.status()));
     }
-    let encoding = answer
-        .headers()
-        .get(CONTENT_ENCODING)
-        .map(|name| name.as_bytes().to_ascii_lowercase());
+    let is_compressed = is_gzip(answer.headers());
     let body = to_bytes(Body::new(answer.into_body()), largest).await;
     let body = body.map_err(|error| pitr_failure::chain(&error))?;
+    if is_compressed? {
+        client.process(move || gunzip(&body, largest)).await?
+    } else {
+        Ok(body)
+    }
+}
+
+/// Whether a body is compressed. Fails if it has another encoding.
+pub(super) fn is_gzip(headers: &HeaderMap) -> Result<bool, String> {
+    let encoding = headers
+        .get(CONTENT_ENCODING)
+        .map(|name| name.as_bytes().to_ascii_lowercase());
     match encoding.as_deref() {
-        None | Some(b"" | b"identity") => Ok(body),
-        Some(b"gzip" | b"x-gzip") => client.process(move || gunzip(&body, largest)).await?,
+        None | Some(b"" | b"identity") => Ok(false),
+        Some(b"gzip" | b"x-gzip") => Ok(true),
         // Read as text, it would look like a page whose counters are all zero.
         Some(other) => Err(format!(
             "the response has the unsupported encoding {}",

@@ -18,6 +18,7 @@ use super::rewrites::Rewrites;
 use super::scans::Scans;
 use super::sources::Sources;
 use super::stalls::{Looked, Stalls};
+use super::store_list::StoreRegionList;
 use super::{FrontierFn, Holder, TrackerEvent, TrackerOptions, TrackerStats};
 use crate::cdc::{CdcEvent, EndKind, EndReason, SubId, Subscription, registered_range};
 use crate::pd::{Region, is_history_lost};
@@ -50,10 +51,7 @@ pub(super) enum Action {
     /// Ask PD for the regions of a range and for the GC safe point; answer with `on_loaded` or `on_too_large`.
     Load(EncodedRange),
     /// Ask PD for the regions that have a peer on the store; answer with `on_listed`.
-    List {
-        /// Whether all regions of the task may be listed if PD does not return those of the store.
-        may_scan: bool,
-    },
+    List,
     /// Ask PD for one region and for the GC safe point; answer with `on_hinted`.
     LoadRegion(u64),
     /// Ask PD for the GC safe point; answer with `on_safe_point`.
@@ -85,9 +83,8 @@ pub(super) struct Loaded {
 /// Answer to [`Action::List`].
 #[derive(Debug)]
 pub(super) struct Listed {
-    pub loaded: Loaded,
-    /// Regions that PD sent, including those that were filtered out.
-    pub received: usize,
+    pub list: StoreRegionList,
+    pub safe_point: Ts,
 }
 
 /// PD did not answer.
@@ -151,6 +148,8 @@ pub(super) struct Core {
     audit_due: Instant,
     /// Set once the task has turned out to be large. From then on, an audit lists the regions of the store.
     listings: Option<ListingSchedule>,
+    /// Why the last listing failed, if it did.
+    pub listing_failure: Option<String>,
     pd_answered: Instant,
     pub stalls: Stalls,
     pub rewrites: Rewrites,
@@ -206,6 +205,7 @@ impl Core {
             lost: Vec::new(),
             audit_due: now,
             listings: None,
+            listing_failure: None,
             pd_answered: now,
             stalls: Stalls::new(now),
             blocked_polls: BTreeMap::new(),
@@ -326,8 +326,7 @@ impl Core {
         };
 
         listings.start(now);
-        let may_scan = listings.may_scan();
-        self.actions.push_back(Action::List { may_scan });
+        self.actions.push_back(Action::List);
         self.audit_due = now + self.audit_interval;
     }
 
@@ -646,7 +645,7 @@ impl Core {
 
     pub fn on_listed(&mut self, answer: Result<Listed, LoadFailed>, now: Instant) {
         if let Ok(listed) = &answer {
-            self.told = listed.received;
+            self.told = listed.list.received;
         }
         let interval = self.until_next_audit();
         let Some(listings) = &mut self.listings else {
@@ -654,20 +653,30 @@ impl Core {
         };
 
         match answer {
-            Ok(listed) => {
-                let next = listings.succeed(listed.received, interval, now);
+            Ok(Listed { list, safe_point }) => {
+                let next = listings.succeed(list.received, interval, now);
+                self.listing_failure = None;
                 self.audit_at(next);
 
                 // This listing skips the ranges that still back off, and no load is pending for them.
                 if self.dropped_until > now {
                     self.audit_at(self.dropped_until);
                 }
-                self.apply(listed.loaded, now);
+                let loaded = Loaded {
+                    regions: list.regions,
+                    rest: None,
+                    safe_point,
+                };
+                self.apply(loaded, now);
+                for region in list.led_elsewhere {
+                    self.note_leader(region.region_id, region.store_id);
+                }
             }
             Err(failed) if failed.permanent => self.fail(failed.text),
             Err(failed) => {
                 tracing::warn!(error = %failed.text, "cannot list the regions of the store, trying again");
                 listings.fail(now);
+                self.listing_failure = Some(failed.text);
                 self.audit_at(now);
             }
         }

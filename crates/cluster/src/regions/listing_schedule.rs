@@ -11,8 +11,6 @@ const PAUSE_PER_REGION: Duration = Duration::from_micros(500);
 /// The longest pause, unless the last listing took longer.
 const MAX_PAUSE: Duration = Duration::from_secs(30);
 const FIRST_RETRY: Duration = Duration::from_secs(1);
-/// Failures in a row after which all regions of the task may be listed. A PD that fails once should not get more work.
-const FAILURES_BEFORE_SCAN: u32 = 2;
 
 pub(super) struct ListingSchedule {
     running_since: Option<Instant>,
@@ -37,10 +35,6 @@ impl ListingSchedule {
         self.running_since
             .is_none()
             .then_some(due.max(self.paused_until))
-    }
-
-    pub fn may_scan(&self) -> bool {
-        self.retries.attempts() >= FAILURES_BEFORE_SCAN
     }
 
     pub fn start(&mut self, now: Instant) {

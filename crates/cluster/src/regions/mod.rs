@@ -19,6 +19,7 @@ mod rewrites;
 mod scans;
 mod sources;
 mod stalls;
+mod store_list;
 mod tracker;
 
 use std::fmt;
@@ -29,8 +30,8 @@ use pitr_format::{EncodedRange, RecordBatch, Ts, r_keys};
 use pitr_proto::metapb;
 
 pub use hints::{Hint, Hints};
-pub use lookup::StoreRegionsFn;
 pub(crate) use stalls::STALL;
+pub use store_list::{LedElsewhere, ListError, StoreRegionList, StoreRegionsFn};
 pub use tracker::RegionTracker;
 
 use crate::cdc::{CdcOptions, EndKind, EndReason, SubId};

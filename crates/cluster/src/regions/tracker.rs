@@ -12,8 +12,9 @@ use tokio::time::{Duration, Instant, sleep_until, timeout};
 
 use super::core::{Action, Core, Listed, LoadFailed, Loaded};
 use super::hints::{Hint, Hints};
-use super::lookup::{StoreRegionsFn, failed, list, load, load_region};
+use super::lookup::{failed, list, load, load_region};
 use super::stalls::{Looked, STALL};
+use super::store_list::StoreRegionsFn;
 use super::{Holder, TrackerEvent, TrackerOptions, TrackerStats};
 use crate::cdc::{Address, CdcClient, CdcError, CdcEvents, CdcStats, EndReason, SubId};
 use crate::kv::{KvClient, KvError, LockMode, resolve_locks};
@@ -151,6 +152,11 @@ impl RegionTracker {
         self.core.last_end.as_ref()
     }
 
+    /// Why the regions of the store cannot be listed at present. Some that it leads may then have no subscription.
+    pub fn listing_failure(&self) -> Option<&str> {
+        self.core.listing_failure.as_deref()
+    }
+
     /// What holds back which subscriptions, as far as it was looked.
     pub fn holds(&self) -> Vec<(SubId, Holder)> {
         let polls = self
@@ -182,13 +188,13 @@ impl RegionTracker {
                         }
                     });
                 }
-                Action::List { may_scan } => {
+                Action::List => {
                     let pd = self.pd.clone();
                     let source = self.store_regions.clone();
                     let store_id = self.core.store_id;
                     let wanted = self.core.wanted.clone();
                     self.answers.spawn(async move {
-                        Answer::Listed(list(&pd, source, store_id, &wanted, may_scan).await)
+                        Answer::Listed(list(&pd, source, store_id, wanted).await)
                     });
                 }
                 Action::LoadRegion(id) => {

@@ -8,7 +8,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::FutureExt;
 use pitr_cluster::pd::Region;
-use pitr_cluster::regions::{RegionTracker, TrackerEvent, TrackerOptions};
+use pitr_cluster::regions::{
+    ListError, RegionTracker, StoreRegionList, StoreRegionsFn, TrackerEvent, TrackerOptions,
+};
 use pitr_format::{EncodedKey, EncodedRange, Ts};
 use pitr_proto::metapb::{self, Peer, RegionEpoch};
 use pitr_proto::{cdcpb, errorpb};
@@ -172,31 +174,38 @@ fn many_regions() -> Vec<metapb::Region> {
     regions
 }
 
+/// A list of the store with region 3000, whose first request may fail. A listing of all regions would find region 2000 instead.
+fn store_list(first: Option<ListError>) -> StoreRegionsFn {
+    let requests = AtomicUsize::new(0);
+    Arc::new(move |mut list: StoreRegionList| {
+        let is_first = requests.fetch_add(1, Ordering::SeqCst) == 0;
+        let failure = first.clone().filter(|_| is_first);
+        let meta = region(3000, "1030", "", list.store_id);
+        let leader = meta.peers.first().copied();
+        list.add(Region::new(meta, leader));
+        async move { failure.map_or(Ok(list), Err) }.boxed()
+    })
+}
+
 #[tokio::test]
 async fn a_large_task_takes_its_regions_from_the_list_of_the_store() {
     let mut world = World::start(many_regions()).await;
-    // A listing of all regions would find region 2000 instead.
-    world.tracker = world.tracker.with_store_regions(Arc::new(|store_id: u64| {
-        let meta = region(3000, "1030", "", store_id);
-        let leader = meta.peers.first().copied();
-        async move { Ok::<_, String>(vec![Region::new(meta, leader)]) }.boxed()
-    }));
+    world.tracker = world.tracker.with_store_regions(store_list(None));
 
     assert_eq!(world.next().await, "1 region 3000 from 200");
 }
 
 #[tokio::test]
-async fn a_large_task_is_listed_completely_after_three_failures_of_that_list() {
-    let mut world = World::start(many_regions()).await;
-    let requests = Arc::new(AtomicUsize::new(0));
-    let counted = requests.clone();
-    world.tracker = world.tracker.with_store_regions(Arc::new(move |_: u64| {
-        counted.fetch_add(1, Ordering::SeqCst);
-        async { Err::<Vec<Region>, _>("status 404".to_owned()) }.boxed()
-    }));
+async fn a_large_task_is_listed_completely_only_if_that_list_is_unsupported() {
+    for (failure, region) in [
+        (ListError::Unsupported("status 404".to_owned()), 2000),
+        (ListError::Transient("status 503".to_owned()), 3000),
+    ] {
+        let mut world = World::start(many_regions()).await;
+        world.tracker = world.tracker.with_store_regions(store_list(Some(failure)));
 
-    assert_eq!(world.next().await, "1 region 2000 from 200");
-    assert_eq!(requests.load(Ordering::SeqCst), 3);
+        assert_eq!(world.next().await, format!("1 region {region} from 200"));
+    }
 }
 
 #[tokio::test]

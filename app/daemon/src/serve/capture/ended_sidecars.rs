@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use pitr_cluster::pd::Region;
+use pitr_cluster::regions::{LedElsewhere, StoreRegionList};
 use pitr_format::EncodedRange;
 use pitr_proto::logbackup::RegionIdentity;
 use tokio::time::Instant;
@@ -63,8 +63,11 @@ pub(super) async fn notify_leaders(
     ranges: Vec<EncodedRange>,
     store: u64,
 ) {
-    let of_store = match source.read(store).await {
-        Ok(regions) => by_other_leader(regions, &ranges, store),
+    let of_store = match source
+        .read(StoreRegionList::new(store, ranges.into()))
+        .await
+    {
+        Ok(list) => by_leader(list.led_elsewhere),
         Err(error) => {
             tracing::warn!(store, %error, "cannot find the new leaders of this store's regions; they will be captured later");
             return;
@@ -73,28 +76,23 @@ pub(super) async fn notify_leaders(
     notify_sidecars(&capture.seat, capture.cluster.pd.security(), of_store).await;
 }
 
-fn by_other_leader(
-    regions: Vec<Region>,
-    ranges: &[EncodedRange],
-    store: u64,
-) -> BTreeMap<u64, Vec<RegionIdentity>> {
+fn by_leader(regions: Vec<LedElsewhere>) -> BTreeMap<u64, Vec<RegionIdentity>> {
     let mut of_store: BTreeMap<u64, Vec<RegionIdentity>> = BTreeMap::new();
     for region in regions {
-        let range = region.range();
-        let is_wanted = ranges.iter().any(|part| part.intersect(&range).is_some());
-        let leader = region.leader_store();
-        if is_wanted && leader != store && leader != 0 {
-            of_store.entry(leader).or_default().push(RegionIdentity {
-                id: region.meta.id,
-                epoch_version: region.version(),
+        of_store
+            .entry(region.store_id)
+            .or_default()
+            .push(RegionIdentity {
+                id: region.region_id,
+                epoch_version: region.version,
             });
-        }
     }
     of_store
 }
 
 #[cfg(test)]
 mod tests {
+    use pitr_cluster::pd::Region;
     use pitr_proto::metapb;
 
     use super::*;
@@ -140,6 +138,10 @@ mod tests {
                     conf_ver: 1,
                     version: 6,
                 }),
+                peers: vec![metapb::Peer {
+                    store_id: 4,
+                    ..Default::default()
+                }],
                 ..Default::default()
             };
             let leader = metapb::Peer {
@@ -149,15 +151,19 @@ mod tests {
             };
             Region::new(meta, Some(leader))
         };
-        let regions = vec![region(1, 4), region(2, 7), region(3, 0), region(9, 7)];
-        let task = [EncodedRange::new(vec![1u8], vec![5u8])];
+        let regions = [region(1, 4), region(2, 7), region(3, 0), region(9, 7)];
+        let task = vec![EncodedRange::new(vec![1u8], vec![5u8])];
+        let mut list = StoreRegionList::new(4, task.into());
+        for region in regions {
+            list.add(region);
+        }
 
         let expected = vec![RegionIdentity {
             id: 2,
             epoch_version: 6,
         }];
         assert_eq!(
-            by_other_leader(regions, &task, 4),
+            by_leader(list.led_elsewhere),
             BTreeMap::from([(7, expected)])
         );
     }

@@ -87,6 +87,8 @@ impl Pump {
             .into_iter()
             .map(|(sub, holder)| (sub.0, holder));
         self.blockers.held(self.store, holds.collect());
+        self.blockers
+            .listed(self.store, self.tracker.listing_failure());
     }
 }
 

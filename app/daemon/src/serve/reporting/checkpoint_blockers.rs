@@ -37,6 +37,8 @@ struct Known {
     /// Store → subscription → since when the same cause holds it back; `None` once that was reported.
     held_since: BTreeMap<u64, BTreeMap<u64, Option<Instant>>>,
     located: Option<Located>,
+    /// Store → why its regions cannot be listed.
+    listing_failures: BTreeMap<u64, String>,
 }
 
 #[derive(Debug)]
@@ -104,6 +106,7 @@ impl CheckpointBlockers {
         let mut known = self.0.lock();
         known.held.remove(&store_id);
         known.held_since.remove(&store_id);
+        known.listing_failures.remove(&store_id);
         let of_store = known
             .tailed
             .iter()
@@ -128,6 +131,15 @@ impl CheckpointBlockers {
             );
         }
         known.held.insert(store_id, holders);
+    }
+
+    /// Records whether the last listing of a store's regions failed, and why.
+    pub fn listed(&self, store_id: u64, failure: Option<&str>) {
+        let mut known = self.0.lock();
+        match failure {
+            Some(why) => known.listing_failures.insert(store_id, why.to_owned()),
+            None => known.listing_failures.remove(&store_id),
+        };
     }
 
     /// Who leads what holds the checkpoint.
@@ -234,7 +246,22 @@ impl Known {
             }
             return found;
         }
-        if let Some(located) = self.located.as_ref().filter(|at| at.range.contains(key)) {
+        let located = self.located.as_ref().filter(|at| at.range.contains(key));
+        // No other sidecar knows of a failed listing, and a region that one of them captures may be well.
+        let has_other_cause = located.is_some_and(|at| {
+            at.sidecar.is_none() && !self.listing_failures.contains_key(&at.store_id)
+        });
+        if !has_other_cause && let Some((store_id, why)) = self.listing_failures.first_key_value() {
+            return Found {
+                store_id: Some(*store_id),
+                why: format!(
+                    "the regions of store {store_id} cannot be listed, so some may not be captured ({why}); the sidecar keeps \
+                     trying: check the load of PD, and that the sidecar can reach its HTTP API"
+                ),
+                ..Found::default()
+            };
+        }
+        if let Some(located) = located {
             return Found::elsewhere(located);
         }
         match ended {
@@ -501,6 +528,29 @@ mod tests {
         assert!(why.contains("no sidecar"), "{why}");
         assert!(told(4, Some("b:9")).2.contains("b:9"));
         assert_eq!(told(0, None).0, None);
+    }
+
+    #[test]
+    fn a_failing_listing_is_reported_unless_the_region_has_another_cause() {
+        let regions = CheckpointBlockers::default();
+        let reason = |sidecar: Option<&str>| {
+            regions.locate(Located {
+                range: range("a", "m"),
+                region_id: 44,
+                store_id: 4,
+                sidecar: sidecar.map(str::to_owned),
+            });
+            held(&regions, None).unwrap().reason
+        };
+
+        regions.listed(1, Some("status 503"));
+        assert_eq!(held(&regions, None).unwrap().store_id, Some(1));
+        assert!(reason(Some("b:9")).contains("status 503"));
+        assert!(!regions.0.lock().at(&range("b", "c")).is_served_elsewhere);
+        assert!(reason(None).contains("no sidecar"));
+
+        regions.listed(1, None);
+        assert!(reason(Some("b:9")).contains("b:9"));
     }
 
     #[test]

@@ -19,21 +19,19 @@ fn large() -> Rig {
 
 /// Answers a listing of 30,000 regions, of which these are left after filtering.
 fn listed(rig: &mut Rig, regions: Vec<Region>) {
-    let listed = Listed {
-        loaded: Loaded {
-            regions,
-            rest: None,
-            safe_point: Ts::new(50),
-        },
-        received: 30_000,
-    };
-    rig.core.on_listed(Ok(listed), rig.now);
+    let mut list = StoreRegionList::new(OWN, rig.core.wanted.clone());
+    for region in regions {
+        list.add(region);
+    }
+    list.received = 30_000;
+    let safe_point = Ts::new(50);
+    rig.core.on_listed(Ok(Listed { list, safe_point }), rig.now);
 }
 
 fn fail(rig: &mut Rig) {
     let failed = LoadFailed {
         permanent: false,
-        text: String::new(),
+        text: "status 503".to_owned(),
     };
     rig.core.on_listed(Err(failed), rig.now);
 }
@@ -135,20 +133,18 @@ fn a_listing_that_replaces_loads_is_repeated_when_their_backoff_ends() {
 }
 
 #[test]
-fn failed_listings_back_off_and_only_the_third_may_list_all_regions() {
+fn failed_listings_back_off_and_are_reported_until_one_succeeds() {
     let mut rig = large();
-    for (least_ms, step) in [
-        (500, "list"),
-        (1_000, "list or scan"),
-        (2_000, "list or scan"),
-    ] {
+    for least_ms in [500, 1_000, 2_000, 4_000, 8_000, 15_000, 15_000] {
         fail(&mut rig);
         let (wait, steps) = wake(&mut rig);
         assert!((least_ms..=2 * least_ms).contains(&wait.as_millis()));
-        assert_eq!(steps, [step]);
+        assert_eq!(steps, ["list"]);
+        assert_eq!(rig.core.listing_failure.as_deref(), Some("status 503"));
     }
 
     listed(&mut rig, Vec::new());
+    assert_eq!(rig.core.listing_failure, None);
     assert_eq!(wake(&mut rig).1, ["list"]);
 }
 
