@@ -2,8 +2,9 @@
 
 use pitr_budget::spill::SpillError;
 use pitr_format::chain::{ChainLink, ChainNote, EarlierMetas, InheritedNote};
-use pitr_format::object_name::{META_DIR, MetaName};
-use pitr_format::{Class, Ts, r_keys};
+use pitr_format::meta_index::position;
+use pitr_format::object_name::{META_DIR, MetaName, checkpoint_path};
+use pitr_format::{Class, Ts, checkpoint_ts, r_keys};
 use pitr_storage::{SharedStorage, StorageError, StorageErrorKind};
 
 use crate::env::Env;
@@ -12,6 +13,9 @@ use crate::flush::generation::{FlushedProof, Generation};
 use crate::flush::meta::MetaFacts;
 use crate::flush::upload::{SendError, Upload};
 use crate::router::TaskRanges;
+
+/// How long before its checkpoint a store is expected to have flushed last. The checkpoint can pass a store that leads no region.
+const RECENT_FLUSH_MS: u64 = 10 * 60 * 1000;
 
 /// How generations are laid out and sent.
 #[derive(Clone, Debug)]
@@ -116,23 +120,18 @@ impl Flusher {
         config: FlusherConfig,
         env: &Env,
     ) -> Result<Self, FlushError> {
-        let listed = match storage.list(META_DIR).await {
-            Ok(listed) => listed,
+        let newest = match newest_meta(&storage, config.store_id).await {
+            Ok(newest) => newest,
             // A server that cannot list all of them is bad for a restore. A log goes on: PD's clock alone keeps the
             // flush ts rising unless PD was set back.
             Err(error) if error.kind == StorageErrorKind::InvalidConfig => {
                 tracing::warn!(%error, "the newest meta of the store is not known");
-                Vec::new()
+                None
             }
             Err(error) => return Err(FlushError::Open(error)),
         };
-        let newest = listed
-            .iter()
-            .filter_map(|object| Some((MetaName::parse(&object.path).ok()?, &object.path)))
-            .filter(|(name, _)| name.store_id == Some(config.store_id))
-            .max_by_key(|(name, _)| name.flush_ts);
         let (last_flush_ts, inherited) = match newest {
-            Some((name, path)) => (name.flush_ts, inherited(&storage, &name, path).await?),
+            Some((name, path)) => (name.flush_ts, inherited(&storage, &name, &path).await?),
             None => (Ts::ZERO, Vec::new()),
         };
         Ok(Flusher {
@@ -265,6 +264,39 @@ impl Flusher {
             .await?;
         upload.send_meta(storage, &self.env.metrics).await
     }
+}
+
+/// Finds the newest meta of a store. A listing has the metas of all stores, so it begins shortly before the store's checkpoint.
+///
+/// Names sort by their flush ts, so a wrong checkpoint only costs a listing of all of them.
+async fn newest_meta(
+    storage: &SharedStorage,
+    store_id: u64,
+) -> Result<Option<(MetaName, String)>, StorageError> {
+    let checkpoint = match storage.get(&checkpoint_path(store_id)).await {
+        Ok(bytes) => checkpoint_ts::decode(&bytes).ok(),
+        Err(error) if error.class() == Class::Retry => return Err(error),
+        Err(_) => None,
+    };
+    let own = |path: String| {
+        let name = MetaName::parse(&path).ok()?;
+        (name.store_id == Some(store_id)).then_some((name, path))
+    };
+
+    if let Some(checkpoint) = checkpoint {
+        let since = checkpoint.earlier(RECENT_FLUSH_MS);
+        let after = position(since);
+        let listed = storage.list_after(META_DIR, &after, usize::MAX).await?;
+        let metas = listed.into_iter().filter_map(|it| own(it.object.path));
+        let newest = metas.max_by_key(|(name, _)| name.flush_ts);
+        if let Some(newest) = newest.filter(|(name, _)| name.flush_ts >= since) {
+            return Ok(Some(newest));
+        }
+    }
+
+    let listed = storage.list(META_DIR).await?;
+    let metas = listed.into_iter().filter_map(|object| own(object.path));
+    Ok(metas.max_by_key(|(name, _)| name.flush_ts))
 }
 
 /// What the last meta of a store tells of its writer, for those of the next one.

@@ -1,12 +1,18 @@
 //! Generations under a failing storage: what is retried, what is proven, what is left behind.
 
+use std::any::Any;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use pitr_format::{EncodedRange, Ts};
+use async_trait::async_trait;
+use bytes::Bytes;
+use pitr_format::object_name::checkpoint_path;
+use pitr_format::{EncodedRange, Ts, checkpoint_ts};
 use pitr_observer::{FlushError, FlushedProof, Flusher, FlusherConfig, Generation, ShardCore};
 use pitr_storage::fault::{Call, Fault, FaultPlan, FaultyStorage, Rule, When};
-use pitr_storage::{SharedStorage, open_url};
+use pitr_storage::intercept::{Interceptor, Operation, Response};
+use pitr_storage::{ObjectInfo, SharedStorage, StorageError, open_url};
 
 use crate::support::{Archive, NO_LIMIT, batch, core, env, region, resolved, row, started};
 
@@ -169,6 +175,55 @@ async fn flush_ts_rise_within_a_run_and_over_restarts_with_an_older_clock() {
     config.merge_limit = 1;
     let other = Flusher::open(storage, config, &env()).await.unwrap();
     assert_eq!(other.last_flush_ts(), Ts::ZERO);
+}
+
+/// Counts the listings that have no start, which are those that return [`ObjectInfo`]s.
+struct FullListings(SharedStorage, AtomicUsize);
+
+#[async_trait]
+impl Interceptor for FullListings {
+    fn inner(&self) -> &SharedStorage {
+        &self.0
+    }
+
+    async fn intercept<'a, T: Send + 'static>(
+        &'a self,
+        _operation: Operation<'_>,
+        send: impl Fn(&'a SharedStorage) -> Response<'a, T> + Send,
+    ) -> Result<T, StorageError> {
+        let answer = send(&self.0).await?;
+        if <dyn Any>::is::<Vec<ObjectInfo>>(&answer) {
+            self.1.fetch_add(1, Ordering::SeqCst);
+        }
+        Ok(answer)
+    }
+}
+
+#[tokio::test]
+async fn all_metas_are_listed_only_if_the_store_has_not_flushed_near_its_checkpoint() {
+    let minute = |count: u64| Ts::compose(count * 60_000, 0);
+    let inner = open_url("memory://").unwrap();
+    let (mut writer, mut core) = (flusher(&inner).await, core(NO_LIMIT));
+    for (id, flushed) in [(1, 60), (2, 120), (3, 123)] {
+        let mut generation = seal(&mut core, id);
+        writer
+            .flush(&mut generation, minute(flushed))
+            .await
+            .unwrap();
+    }
+
+    for (checkpoint, full_listings) in [(119, 0), (125, 0), (600, 1)] {
+        let bytes = Bytes::copy_from_slice(&checkpoint_ts::encode(minute(checkpoint)));
+        inner
+            .put(&checkpoint_path(STORE), bytes.into())
+            .await
+            .unwrap();
+        let counted = Arc::new(FullListings(inner.clone(), AtomicUsize::new(0)));
+        let storage: SharedStorage = counted.clone();
+
+        assert_eq!(flusher(&storage).await.last_flush_ts(), minute(123));
+        assert_eq!(counted.1.load(Ordering::SeqCst), full_listings);
+    }
 }
 
 #[tokio::test]
