@@ -3,6 +3,7 @@
 //! behind every read), without a log, which would not have what is ingested, and truly empty: a
 //! delete that is newer than the restored ts would hide what is put under it.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use pitr_cluster::kv::{Leftover, LeftoverKind};
@@ -22,12 +23,13 @@ use super::stalls::{RETRY_INTERVAL, STORE_DOWN_REMEDY};
 
 /// Connection attempts after the first, for a store that is restarting.
 const RECONNECTS: u32 = 3;
+/// Stores that a worker connects to before it joins a restore.
+const WORKER_SAMPLE: usize = 3;
 
 /// Refuses a target in which a replica of these ranges is unreachable: every replica needs each file before it is ingested.
 pub async fn reachable(cluster: &Cluster, ranges: &[EncodedRange]) -> Result<(), Failure> {
     let mut stores = cluster.tikv_stores().await?;
     let mut unreachable = reachability::find_unreachable(&stores).await;
-    // Every worker calls this, so the regions are listed only if the result depends on them.
     if unreachable.is_empty() {
         return Ok(());
     }
@@ -49,6 +51,26 @@ pub async fn reachable(cluster: &Cluster, ranges: &[EncodedRange]) -> Result<(),
     Err(refused(Code::ClusterUnreachable, what)
         .at(place)
         .action(format!("{STORE_DOWN_REMEDY}. Then run the command again")))
+}
+
+/// [`reachable`] for a worker, which checks only a sample unless that fails: the command has checked all stores, and takes back the
+/// partitions of a worker that cannot reach one later.
+pub(super) async fn reachable_from_worker(
+    cluster: &Cluster,
+    ranges: &[EncodedRange],
+) -> Result<(), Failure> {
+    let sample = worker_sample(cluster.tikv_stores().await?);
+    if reachability::find_unreachable(&sample).await.is_empty() {
+        return Ok(());
+    }
+    reachable(cluster, ranges).await
+}
+
+/// The stores with the latest heartbeats. One that is down would make every worker list all regions.
+fn worker_sample(mut stores: Vec<metapb::Store>) -> Vec<metapb::Store> {
+    stores.sort_by_key(|store| Reverse(store.last_heartbeat));
+    stores.truncate(WORKER_SAMPLE);
+    stores
 }
 
 /// Returns the stores that have a replica of these ranges, each with the first such region.
@@ -147,4 +169,21 @@ fn describe(leftover: &Leftover) -> String {
 
 fn refused(code: Code, what: &str) -> Failure {
     Failure::new(code, what).effect("nothing was written")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_worker_probes_a_few_running_stores_of_a_large_cluster() {
+        let store = |id: u64| metapb::Store {
+            id,
+            last_heartbeat: if id < 3 { 1 } else { 1_000 },
+            ..metapb::Store::default()
+        };
+        let sample = worker_sample((1..=100).map(store).collect());
+        let ids: Vec<_> = sample.iter().map(|store| store.id).collect();
+        assert_eq!(ids, [3, 4, 5]);
+    }
 }

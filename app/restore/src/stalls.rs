@@ -8,9 +8,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use pitr_format::Class;
-use pitr_foundation::cluster::{Cluster, reachability};
+use pitr_foundation::cluster::Cluster;
+use pitr_foundation::cluster::reachability::{self, StoreProbe};
 use pitr_proto::metapb::Store;
 use pitr_restore_worker::target::TargetError;
+use tokio::sync::OnceCell;
 use tokio::time::{Instant, sleep};
 
 /// How long a write waits for the target.
@@ -45,21 +47,42 @@ pub(super) struct Stalls {
     survey: tokio::sync::Mutex<Option<(Instant, Arc<Survey>)>>,
 }
 
-/// The stores of the target, and why some cannot be reached.
+/// The stores of the target, and why some cannot be reached. A store that is down stalls every worker, so a survey does not connect
+/// to all stores if an error shows where to look.
 #[derive(Default)]
 struct Survey {
     stores: Vec<Store>,
-    unreachable: BTreeMap<u64, String>,
+    /// The unreachable ones among those that send PD no heartbeats; in a small cluster, among all.
+    down: BTreeMap<u64, String>,
+    /// Further probes, by the store that an error names.
+    probes: Mutex<BTreeMap<Option<u64>, Arc<Probe>>>,
 }
+
+type Probe = OnceCell<BTreeMap<u64, String>>;
 
 impl Survey {
     async fn of(cluster: &Cluster) -> Self {
         let stores = cluster.tikv_stores().await.unwrap_or_default();
-        let unreachable = reachability::find_unreachable(&stores).await;
+        let down = StoreProbe::default().find_unreachable(&stores, 0).await;
         Survey {
             stores,
-            unreachable,
+            down,
+            probes: Mutex::default(),
         }
+    }
+
+    /// The stores that are down, and the `named` one if it cannot be reached. Without one, all are probed.
+    async fn unreachable(&self, named: Option<u64>) -> BTreeMap<u64, String> {
+        let probe = Arc::clone(self.probes.lock().entry(named).or_default());
+        let mut stores = self.stores.clone();
+        stores.retain(|store| {
+            named.is_none_or(|id| id == store.id) && !self.down.contains_key(&store.id)
+        });
+        let found = probe.get_or_init(|| reachability::find_unreachable(&stores));
+
+        let mut unreachable = found.await.clone();
+        unreachable.extend(self.down.clone());
+        unreachable
     }
 }
 
@@ -135,7 +158,8 @@ impl Stalls {
     /// Finds the cause of a lasting error, and warns of it.
     pub async fn diagnose(&self, cluster: &Cluster, error: &str) {
         let survey = self.recent_survey(Survey::of(cluster)).await;
-        let (stores, unreachable) = (&survey.stores, &survey.unreachable);
+        let (stores, named) = (&survey.stores, store_in(error));
+        let unreachable = &survey.unreachable(named).await;
         let name = |id: Option<u64>| match stores.iter().find(|store| Some(store.id) == id) {
             Some(store) => format!("store {} at {}", store.id, store.address),
             None => "the target".to_owned(),
@@ -145,7 +169,6 @@ impl Stalls {
             let warning = format!("{subject} ({detail}): {remedy}. {WAITING}");
             self.warn_once(subject, warning);
         };
-        let named = store_in(error);
         if is_disk_full(error) {
             return warn(
                 named,
@@ -213,6 +236,7 @@ mod tests {
     use std::cell::Cell;
 
     use futures::future::join_all;
+    use tokio::net::TcpSocket;
 
     use super::*;
 
@@ -230,6 +254,27 @@ mod tests {
             assert_eq!(surveys.get(), expected);
             sleep(STALLED_AFTER).await;
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_error_that_names_a_store_causes_no_connection_to_the_others() {
+        // All stores refuse connections, so the result shows which ones were probed.
+        let nobody = TcpSocket::new_v4().unwrap();
+        nobody.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+        let store = |id: u64| Store {
+            id,
+            address: nobody.local_addr().unwrap().to_string(),
+            ..Store::default()
+        };
+        let survey = Survey {
+            stores: (1..=10).map(store).collect(),
+            down: BTreeMap::from([(9, "refused".to_owned())]),
+            ..Survey::default()
+        };
+
+        let found = survey.unreachable(Some(4)).await;
+        assert_eq!(found.into_keys().collect::<Vec<_>>(), [4, 9]);
+        assert_eq!(survey.unreachable(None).await.len(), 10);
     }
 
     #[test]

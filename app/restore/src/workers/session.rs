@@ -201,7 +201,7 @@ impl Session<'_> {
             Versions::All
         };
         let plan = self.plan(start, storage, &begun, versions).await?;
-        checks::reachable(cluster, &plan.target_ranges())
+        checks::reachable_from_worker(cluster, &plan.target_ranges())
             .await
             .map_err(|failure| failure.action("check the network and the firewall"))?;
         self.command.has_joined.store(true, Relaxed);
