@@ -124,43 +124,7 @@ pub(crate) struct Leadership {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    struct Recovery {
-        can_abort: bool,
-        has_archive: bool,
-    }
-
-    impl TaskRecovery for Recovery {
-        fn pause_value(&self, _: &str) -> Vec<u8> {
-            unreachable!()
-        }
-
-        fn pause_cause(&self, _: &[u8]) -> PauseCause {
-            unreachable!()
-        }
-
-        fn check_safe_change<'a>(&'a self, _: &'a Task) -> BoxFuture<'a, Result<(), String>> {
-            Box::pin(async {
-                if self.can_abort {
-                    Err("a KMS key".to_owned())
-                } else {
-                    Ok(())
-                }
-            })
-        }
-
-        fn is_archive_writable<'a>(&'a self, _: &'a Task) -> BoxFuture<'a, bool> {
-            Box::pin(async { self.has_archive })
-        }
-
-        fn skip_lost_history<'a>(
-            &'a self,
-            _: &'a Task,
-            _: LostHistory,
-        ) -> BoxFuture<'a, Result<Option<Ts>, String>> {
-            unreachable!()
-        }
-    }
+    use crate::fixed_recovery::FixedRecovery;
 
     #[tokio::test]
     async fn a_task_that_can_abort_a_store_is_resumed_only_with_its_archive() {
@@ -177,7 +141,7 @@ mod tests {
             (PauseCause::Lag, false, false, false),
             (PauseCause::Lag, false, true, true),
         ] {
-            let recovery = Recovery {
+            let recovery = FixedRecovery {
                 can_abort,
                 has_archive,
             };

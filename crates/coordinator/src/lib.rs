@@ -23,6 +23,8 @@ pub mod claims;
 pub mod coordinator;
 #[doc(hidden)]
 pub mod directory;
+#[cfg(test)]
+mod fixed_recovery;
 #[doc(hidden)]
 pub mod flush_guard;
 #[doc(hidden)]
@@ -47,6 +49,7 @@ pub mod spans;
 pub mod status;
 #[doc(hidden)]
 pub mod store_counts;
+mod store_pages;
 #[doc(hidden)]
 pub mod streams;
 #[doc(hidden)]

@@ -6,14 +6,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::stream::{StreamExt, iter};
 use pitr_cluster::etcd::Lease;
 use pitr_cluster::tasks::{Task, TaskError};
 use tokio::time::Instant;
 
 use crate::leadership::Leadership;
+use crate::store_pages;
 use crate::task_loads::{Fault, TaskLoad};
-use crate::witness::PAGES_AT_ONCE;
 
 /// How long the pause of a reload lasts if its lease is not revoked.
 const PAUSE_TTL: Duration = Duration::from_secs(10);
@@ -52,20 +51,14 @@ pub(crate) async fn read_stores(
         shared.loads.lock().retain(exists);
     }
 
-    let mut requests = Vec::new();
-    for endpoint in endpoints.iter() {
-        if let Some(address) = &endpoint.own_status_address {
-            let (store, page) = (endpoint.store_id, (shared.options.metrics)(address.clone()));
-            requests.push(async move { (store, page.await) });
-        }
-    }
-    let (mut pages, mut stores) = (iter(requests).buffer_unordered(PAGES_AT_ONCE), Vec::new());
-    while let Some((store, page)) = pages.next().await {
-        if page.is_ok_and(|page| record(&shared, store, &task, registered, &page)) {
-            stores.push(store);
-        }
-    }
-    stores
+    let recorded = store_pages::read(&shared, |store, page| {
+        record(&shared, store, &task, registered, page)
+    })
+    .await;
+    recorded
+        .into_iter()
+        .filter_map(|(store, is_recorded)| is_recorded?.then_some(store))
+        .collect()
 }
 
 /// Repairs the fault of a store, and logs the result. Returns whether the stores may have unloaded the task.

@@ -24,9 +24,8 @@ use crate::own_log::{OwnLog, read_counters, read_metrics};
 use crate::pipelined::{LockScan, PipelineGuard, Writes, max_wait, scan_locks};
 use crate::policy::lag;
 use crate::seal_wait::SealWait;
+use crate::store_pages;
 
-/// Pages of metrics that are read at a time. Each has megabytes.
-pub(crate) const PAGES_AT_ONCE: usize = 16;
 /// Rounds are at least a second apart for each store, up to this. A round without a new report waits as long.
 const BASE_ROUND_INTERVAL: Duration = Duration::from_secs(10);
 const MAX_ROUND_INTERVAL: Duration = Duration::from_secs(30);
@@ -436,26 +435,17 @@ impl Witness {
         self.counting = JoinSet::new();
         self.last_reading = Instant::now();
 
-        let endpoints = self.shared.endpoints.borrow().clone();
-        let mut reads = Vec::new();
-        for endpoint in endpoints.iter() {
-            let (store, address) = (endpoint.store_id, endpoint.own_status_address.clone());
-            let page = (self.shared.options.metrics)(address.unwrap_or_default());
-            let (task, start_ts) = (self.task.name.clone(), Ts::new(self.task.info.start_ts));
-            let (shared, registered) = (self.shared.clone(), self.registered);
-            reads.push(async move {
-                let read = |page: bytes::Bytes| {
-                    load_repair::record(&shared, store, &task, registered, &page);
-                    (
-                        (read_counters(&page), read_metrics(&page, &task, start_ts)),
-                        Writes::read(&page),
-                    )
-                };
-                (store, page.await.ok().map(read))
-            });
-        }
-        let (mut reads, mut stores) = (iter(reads).buffer_unordered(PAGES_AT_ONCE), Vec::new());
-        while let Some((store, read)) = reads.next().await {
+        let (shared, task) = (&*self.shared, self.task.name.as_str());
+        let (registered, start_ts) = (self.registered, Ts::new(self.task.info.start_ts));
+        let pages = store_pages::read(shared, move |store, page| {
+            load_repair::record(shared, store, task, registered, page);
+            let log = read_metrics(page, task, start_ts);
+            ((read_counters(page), log), Writes::read(page))
+        })
+        .await;
+
+        let mut stores = Vec::new();
+        for (store, read) in pages {
             let (read, writes) = read.unzip();
             if let Some(writes) = writes {
                 self.pipelined.add_reading(store, writes);
@@ -468,18 +458,11 @@ impl Witness {
 
 /// The counts may be late, because they are not published first. That only starts a scan early: the next round reads them again.
 async fn count_writes(shared: Arc<Leadership>) -> Option<WriteCounts> {
-    let endpoints = shared.endpoints.borrow().clone();
-    let mut reads = Vec::new();
-    for endpoint in endpoints.iter() {
-        let (store, address) = (endpoint.store_id, endpoint.own_status_address.clone());
-        let page = (shared.options.metrics)(address.unwrap_or_default());
-        reads.push(async move { page.await.ok().map(|page| (store, Writes::read(&page))) });
-    }
-
-    let (mut reads, mut stores) = (iter(reads).buffer_unordered(PAGES_AT_ONCE), Vec::new());
-    while let Some(read) = reads.next().await {
-        stores.extend(read);
-    }
+    let pages = store_pages::read(&shared, |_, page| Writes::read(page)).await;
+    let stores: Vec<_> = pages
+        .into_iter()
+        .filter_map(|(store, writes)| Some((store, writes?)))
+        .collect();
     let now = shared.pd.tso().await.ok()?;
     Some(WriteCounts { stores, now })
 }

@@ -9,17 +9,10 @@ use pitr_proto::backup::{File, MetaFile};
 use pitr_storage::SharedStorage;
 use prost::Message;
 
+use super::field_numbers::{DATA_FILES, DDL_INDEX, FILE_INDEX, FILES, META_FILES, SCHEMA_INDEX};
 use super::fields::{self, Value};
 
 const BACKUP_META: &str = "backupmeta";
-/// The numbers of fields in `backup.BackupMeta`.
-const FILES: u32 = 4;
-const FILE_INDEX: u32 = 13;
-const SCHEMA_INDEX: u32 = 14;
-const DDL_INDEX: u32 = 16;
-/// The same in `backup.MetaFile`.
-const META_FILES: u32 = 1;
-const DATA_FILES: u32 = 2;
 
 /// Returns the name of a file that is missing, has another size, or is metadata that cannot be read. Data files are not read.
 pub(super) async fn find_damaged(

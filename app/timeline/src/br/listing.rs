@@ -6,17 +6,11 @@ use pitr_failure::{Code, Exit, Failure};
 use pitr_storage::{ObjectInfo, SharedStorage};
 use serde::{Deserialize, Serialize};
 
+use super::field_numbers::{CLUSTER_ID, END_VERSION, IS_RAW_KV, IS_TXN_KV, START_VERSION};
 use super::fields::{self, Value};
 
 const PAGE: usize = 1000;
 const MAX_FOLDERS: usize = 10_000;
-
-/// The numbers of fields in `backup.BackupMeta`.
-const CLUSTER_ID: usize = 1;
-const START_VERSION: usize = 5;
-const END_VERSION: usize = 6;
-const IS_RAW_KV: usize = 8;
-const IS_TXN_KV: usize = 21;
 
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct Folder {
@@ -183,7 +177,7 @@ fn split(path: &str) -> (&str, &str) {
 }
 
 async fn read_kind(storage: &SharedStorage, meta: &ObjectInfo) -> Result<Kind, Failure> {
-    let mut numbers = [0; IS_TXN_KV + 1];
+    let mut numbers = [0; IS_TXN_KV as usize + 1];
     let is_readable = fields::read(storage, meta, &[], |field, value| {
         if let (Some(slot), Value::Number(number)) = (numbers.get_mut(field as usize), value) {
             *slot = number;
@@ -191,12 +185,13 @@ async fn read_kind(storage: &SharedStorage, meta: &ObjectInfo) -> Result<Kind, F
         true
     })
     .await?;
-    Ok(match (numbers[CLUSTER_ID], numbers[END_VERSION]) {
+    let number = |field: u32| numbers[field as usize];
+    Ok(match (number(CLUSTER_ID), number(END_VERSION)) {
         (cluster_id, _) if cluster_id == 0 || !is_readable => Kind::Unreadable,
         (cluster_id, at @ 1..)
             if [START_VERSION, IS_RAW_KV, IS_TXN_KV]
                 .iter()
-                .all(|field| numbers[*field] == 0) =>
+                .all(|field| number(*field) == 0) =>
         {
             Kind::Full { cluster_id, at }
         }

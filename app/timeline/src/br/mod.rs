@@ -3,6 +3,7 @@
 //! The coordinator lists them, and pins the log from the oldest one that a retained time needs. Every truncation honors that pin, also in
 //! older versions. The listing is stored in `tikv-pitr/br-backups.json`, from which [`BrWindow`] is derived.
 
+mod field_numbers;
 mod fields;
 mod files;
 mod listing;

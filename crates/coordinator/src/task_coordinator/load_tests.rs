@@ -4,7 +4,6 @@ use std::future::poll_fn;
 use std::pin::pin;
 
 use bytes::Bytes;
-use futures::future::BoxFuture;
 use pitr_authority::election::{COORDINATORS, Candidate};
 use pitr_cluster::pd::PdClient;
 use pitr_cluster::tasks::TaskRegistry;
@@ -15,38 +14,10 @@ use tempfile::TempDir;
 
 use super::*;
 use crate::coordinator::Options;
-use crate::leadership::TaskRecovery;
+use crate::fixed_recovery::FixedRecovery;
 use crate::policy::Policy;
 
 const STORE: u64 = 1;
-
-struct NoRecovery;
-
-impl TaskRecovery for NoRecovery {
-    fn pause_value(&self, _: &str) -> Vec<u8> {
-        unreachable!()
-    }
-
-    fn pause_cause(&self, _: &[u8]) -> PauseCause {
-        unreachable!()
-    }
-
-    fn check_safe_change<'a>(&'a self, _: &'a Task) -> BoxFuture<'a, Result<(), String>> {
-        unreachable!()
-    }
-
-    fn is_archive_writable<'a>(&'a self, _: &'a Task) -> BoxFuture<'a, bool> {
-        unreachable!()
-    }
-
-    fn skip_lost_history<'a>(
-        &'a self,
-        _: &'a Task,
-        _: LostHistory,
-    ) -> BoxFuture<'a, Result<Option<Ts>, String>> {
-        unreachable!()
-    }
-}
 
 /// The coordinator of one TiKV that writes its own log. It hears only what the test passes to it.
 struct Rig {
@@ -122,7 +93,7 @@ fn options() -> Options {
             lag_limit: Duration::from_secs(48 * 3600),
             standstill: None,
         },
-        recovery: Arc::new(NoRecovery),
+        recovery: Arc::new(FixedRecovery::default()),
         locks: None,
         metrics: Arc::new(|_| Box::pin(async { Err("no metrics".to_owned()) })),
         beside: None,
