@@ -10,6 +10,9 @@
 //!
 //! A pause always unloads the task, and can be repeated. A resume after it reads the task from PD, and scans from the checkpoint.
 //! A pause discards the unflushed changes, but not their resolved times, which the next flush reports even if its scan has not finished.
+//!
+//! The status becomes 0 before the initial scan, but only after every region has entered a queue of 32,768. So a store with more leaders
+//! can take long to load a task. A reload would not interrupt that, but would repeat it, and the scans of all stores.
 //! Source: tikv/tikv `components/backup-stream/src/{checkpoint_manager,endpoint,router,subscription_manager}.rs`.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -39,6 +42,8 @@ pub struct TaskLoad {
     others: Vec<String>,
     /// Regions that it did not scan, because it was already observing them.
     skipped_scans: u64,
+    /// Regions that it has taken from its queue to observe them.
+    observed_regions: u64,
     flushes: u64,
     started: u64,
 }
@@ -71,6 +76,11 @@ impl TaskLoad {
                 &page,
                 "tikv_log_backup_skip_retry_observe",
                 "\"stale-command\"",
+            ),
+            observed_regions: sum_of(
+                &page,
+                "tikv_log_backup_initial_scan_reason",
+                "\"leader-changed\"",
             ),
             flushes: sum_of(
                 &page,
@@ -106,6 +116,8 @@ struct Store {
     outdated_since: Option<Instant>,
     /// After a load that no unload explains: the skipped scans before it, and the flush by which more would be counted.
     extra_load: Option<(u64, u64)>,
+    /// When it was last seen to observe more regions without a loaded task, unless that was long before the last reading.
+    loading_at: Option<Instant>,
     is_incomplete: bool,
     /// It was incomplete, and nobody has asked since.
     has_loss: bool,
@@ -141,6 +153,13 @@ impl Store {
             .is_some_and(|(skipped, _)| load.skipped_scans > skipped);
         self.extra_load
             .take_if(|(_, until)| has_discarded || load.flushes >= *until);
+
+        let has_no_task = last.loaded_tasks() + load.loaded_tasks() == 0;
+        if has_no_task && load.observed_regions > last.observed_regions {
+            self.loading_at = Some(now);
+        }
+        self.loading_at
+            .take_if(|at| !has_no_task || now >= *at + EVENT_TIMEOUT);
 
         if loads > 0 || !load.is_loaded {
             self.outdated_since = None;
@@ -196,7 +215,7 @@ impl TaskLoads {
             let store = self.0.get(id)?;
             let fault = match (is_paused, store.last.is_loaded) {
                 (true, true) => Fault::MissedPause,
-                (false, false) => Fault::NotLoaded,
+                (false, false) if store.loading_at.is_none() => Fault::NotLoaded,
                 (false, true) if store.is_incomplete => Fault::Incomplete,
                 _ => return None,
             };
@@ -309,6 +328,35 @@ tikv_log_backup_task_status{task="t"} 0
 
         assert_eq!(fault(&after(&[]), true), Some(Fault::MissedPause));
         assert_eq!(fault(&after(&[]), false), None);
+    }
+
+    #[test]
+    fn a_store_that_is_still_loading_has_no_fault() {
+        let faults = |other_task: &str| {
+            let (mut loads, start) = (after(&[]), Instant::now());
+            let readings = [(0, 10), (15, 900), (16, 900), (600, 5000), (615, 5000)];
+            readings.map(|(seconds, regions): (u64, u64)| {
+                let page = format!(
+                    "tikv_log_backup_enabled 1\n\
+                     tikv_log_backup_initial_scan_reason{{reason=\"leader-changed\"}} {regions}\n\
+                     tikv_log_backup_task_status{{task=\"t\"}} 1\n{other_task}"
+                );
+                let reading = TaskLoad {
+                    loads: 1,
+                    unloads: 1,
+                    flushes: 5,
+                    ..TaskLoad::read(page.as_bytes(), "t").unwrap()
+                };
+                loads.add(7, reading, 1, start + Duration::from_secs(seconds));
+                fault(&loads, false)
+            })
+        };
+        let missed = Some(Fault::NotLoaded);
+        // The first regions may be from before the pause.
+        assert_eq!(faults(""), [missed, None, None, None, missed]);
+        // These are new leaders of a task whose stop it has missed.
+        let stopped = "tikv_log_backup_task_status{task=\"old\"} 0\n";
+        assert_eq!(faults(stopped), [missed; 5]);
     }
 
     #[test]
