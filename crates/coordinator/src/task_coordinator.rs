@@ -120,6 +120,8 @@ pub(crate) struct TaskCoordinator {
     counts_after: Ts,
     heard: (mpsc::Sender<Heard>, mpsc::Receiver<Heard>),
     retry: Option<Retry>,
+    /// Why the witness has rejected the last reports; empty after it has accepted some. `retry` ends as soon as they are forgotten.
+    rejection: String,
     /// Why the log could not continue after lost history when that was tried last.
     skip_trouble: String,
     /// When a pause was last found to be unsafe.
@@ -209,6 +211,7 @@ impl TaskCoordinator {
             counts_after: Ts::ZERO,
             heard: mpsc::channel(QUEUE),
             retry: None,
+            rejection: String::new(),
             skip_trouble: String::new(),
             pause_refused_at: None,
             hold: held,
@@ -453,7 +456,10 @@ impl TaskCoordinator {
         };
         let age = self.checkpoint.lag_of(candidate);
         let reason = match witness.check(candidate, reported, age).await? {
-            Some(Verdict::Raise(ts)) => return Ok(ts),
+            Some(Verdict::Raise(ts)) => {
+                self.rejection.clear();
+                return Ok(ts);
+            }
             Some(Verdict::Wait(store)) => {
                 format!(
                     "a flush of store {store} may have failed, so its progress counts only after its next flush"
@@ -488,8 +494,9 @@ impl TaskCoordinator {
                     "store {store} has discarded its unflushed changes at a pause, so only progress beyond that pause counts"
                 )
             }
-            None => self.page.trouble.clone(),
+            None => self.rejection.clone(),
         };
+        self.rejection.clone_from(&reason);
         Err(RaiseError::Held(reason))
     }
 
@@ -954,8 +961,7 @@ impl TaskCoordinator {
         self.page.trouble = self
             .retry
             .as_ref()
-            .map(|retry| retry.error.to_string())
-            .unwrap_or_default();
+            .map_or_else(|| self.rejection.clone(), |retry| retry.error.to_string());
         if !self.shared.needs.lock().contains_key(&self.task.name) {
             // Removed meanwhile.
             return;

@@ -143,9 +143,20 @@ fn the_checkpoint_does_not_pass_changes_that_a_resume_without_a_pause_has_discar
         watch.lock().resumes == 2
     });
     wait_for_log(&world, "so its log lacks changes");
+
+    // The reason is shown until the store has flushed twice.
+    let reason = "only after it has reloaded the task";
+    wait_until("the progress is rejected", || {
+        world.tikv.report();
+        world.daemon.page("/status.json").contains(reason)
+    });
+    assert!(world.daemon.page("/status.json").contains(reason));
     assert_eq!(world.global(), reached);
 
     raise_checkpoint(&world);
+    wait_until("the reason is gone", || {
+        !world.daemon.page("/status.json").contains(reason)
+    });
     world.daemon.stop();
 }
 
