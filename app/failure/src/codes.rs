@@ -783,7 +783,7 @@ codes! {
         title: "A TiKV does not flush its log to the storage",
         cause: "TiKV writes the log itself, and its flushes fail or hang. Or it has not loaded the task, because it missed the start or the end of a pause while its connection to PD was interrupted.",
         effect: "Nothing is lost yet: TiKV retains the changes, and GC is blocked. The checkpoint does not advance.",
-        action: "`serve` makes a TiKV reload a task that it has not loaded. To do that yourself, run `tikv-pitr log pause -u PD:2379 --task-name NAME` and then `tikv-pitr log resume -u PD:2379 --task-name NAME`, or restart that TiKV. If flushes fail, search the log of that TiKV for `log backup` and `flush`. TiKV needs access to the storage, with its own credentials or those of the task (`--send-credentials-to-tikv`), and free space in `log-backup.temp-path`."
+        action: "`serve` makes a TiKV reload a task that it has not loaded, unless the task has a KMS key: then restart that TiKV. To reload another task yourself, run `tikv-pitr log pause -u PD:2379 --task-name NAME` and then `tikv-pitr log resume -u PD:2379 --task-name NAME`, or restart that TiKV. If flushes fail, search the log of that TiKV for `log backup` and `flush`. TiKV needs access to the storage, with its own credentials or those of the task (`--send-credentials-to-tikv`), and free space in `log-backup.temp-path`."
     }
     CannotListen = 1610 => Conflict {
         title: "Cannot listen on the address",

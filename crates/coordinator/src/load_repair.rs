@@ -61,14 +61,10 @@ pub(crate) async fn read_stores(
         .collect()
 }
 
-/// Repairs the fault of a store, and logs the result. Returns whether the stores may have unloaded the task.
+/// Repairs the fault of a store, and logs the result. Returns false if a pause is unsafe; otherwise the stores may have unloaded the task.
 pub(crate) async fn repair(shared: &Leadership, task: &Task, store: u64, fault: Fault) -> bool {
     let name = task.name.as_str();
-    let cause = match fault {
-        Fault::MissedPause => "it still logs the paused task",
-        Fault::NotLoaded => "it has not loaded the running task",
-        Fault::Incomplete => "it has missed a pause or a stop, so its log lacks changes",
-    };
+    let cause = fault.cause();
     if let Err(reason) = shared.options.recovery.check_safe_change(task).await {
         tracing::error!(
             task = name,

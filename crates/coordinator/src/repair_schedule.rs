@@ -23,6 +23,10 @@ pub(crate) struct RepairSchedule {
     attempted_at: Ts,
     /// By store.
     faulty_since: BTreeMap<u64, Duration>,
+    /// The faults of the last check that cannot be explained by a late event.
+    confirmed: BTreeMap<u64, Fault>,
+    /// The last attempt found that a pause is unsafe.
+    is_refused: bool,
 }
 
 impl RepairSchedule {
@@ -45,6 +49,20 @@ impl RepairSchedule {
         self.check_soon();
     }
 
+    /// Takes the result of an attempt.
+    pub fn set_refused(&mut self, is_refused: bool) {
+        self.is_refused = is_refused;
+    }
+
+    /// The stores that an operator has to restart, and their faults.
+    pub fn unrepairable(&self) -> BTreeMap<u64, Fault> {
+        if self.is_refused {
+            self.confirmed.clone()
+        } else {
+            BTreeMap::new()
+        }
+    }
+
     /// Takes the result of a check. Returns the store and the fault to repair now, which counts as an attempt.
     pub fn choose(
         &mut self,
@@ -54,6 +72,8 @@ impl RepairSchedule {
     ) -> Option<(u64, Fault)> {
         self.faulty_since
             .retain(|store, _| faults.contains_key(store));
+        self.confirmed
+            .retain(|store, fault| faults.get(store) == Some(&*fault));
         if faults.is_empty() && checkpoint > self.attempted_at {
             (self.attempts, self.next_attempt) = (0, Duration::ZERO);
         }
@@ -64,6 +84,9 @@ impl RepairSchedule {
                 Fault::Incomplete => since,
                 Fault::MissedPause | Fault::NotLoaded => since + EVENT_TIMEOUT,
             };
+            if now >= confirmed {
+                self.confirmed.insert(*store, *fault);
+            }
             (confirmed.max(self.next_attempt), *store, *fault)
         };
         let (due, store, fault) = faults
@@ -106,6 +129,27 @@ mod tests {
         let lasting = attempts(|second| (Some(Fault::NotLoaded), second));
         assert_eq!(lasting, [15, 45, 105, 225, 465, 945, 1905, 3705, 5505]);
         assert_eq!(attempts(|_| (Some(Fault::Incomplete), 1))[..2], [0, 30]);
+    }
+
+    #[test]
+    fn while_a_pause_is_unsafe_each_lasting_fault_is_reported_until_it_ends() {
+        let mut schedule = RepairSchedule::default();
+        let mut reported_after = |second: u64, faults: &[(u64, Fault)]| {
+            let faults: BTreeMap<u64, Fault> = faults.iter().copied().collect();
+            let now = Duration::from_secs(second);
+            if schedule.choose(&faults, Ts::new(1), now).is_some() {
+                assert_eq!(second, 0, "the next attempt is not due");
+                assert!(schedule.unrepairable().is_empty());
+                schedule.set_refused(true);
+            }
+            schedule.unrepairable().into_keys().collect::<Vec<u64>>()
+        };
+        let both = [(7, Fault::Incomplete), (8, Fault::NotLoaded)];
+        assert_eq!(reported_after(0, &both), [7]);
+        assert_eq!(reported_after(1, &both), [7]);
+        assert_eq!(reported_after(16, &both), [7, 8]);
+        assert_eq!(reported_after(20, &both[1..]), [8]);
+        assert!(reported_after(25, &[]).is_empty());
     }
 
     #[test]

@@ -5,6 +5,11 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::task_loads::Fault;
+
+/// Ends [`StoreProgress::not_counted`] if only a restart repairs the store.
+const PAUSE_IS_UNSAFE: &str = "a pause to repair that could abort a store";
+
 /// The coordinator as one candidate sees it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct CoordinatorStatus {
@@ -68,6 +73,19 @@ pub struct StoreProgress {
     /// Why what a TiKV without a sidecar tells does not count yet; empty once it does.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub not_counted: String,
+}
+
+impl StoreProgress {
+    /// Whether it has missed a change of the task that the coordinator must not repair. `not_counted` has the cause.
+    pub fn needs_restart(&self) -> bool {
+        self.not_counted.ends_with(PAUSE_IS_UNSAFE)
+    }
+
+    pub(crate) fn set_needs_restart(&mut self, fault: Fault) {
+        let cause = fault.cause();
+        self.not_counted =
+            format!("TiKV has missed a change of the task ({cause}), and {PAUSE_IS_UNSAFE}");
+    }
 }
 
 /// Whether a store tells of its flushes.

@@ -621,7 +621,9 @@ impl TaskCoordinator {
             return;
         }
         // The watch of the registry may not see so short a pause.
-        if load_repair::repair(&self.shared, &self.task, store, fault).await {
+        let is_safe = load_repair::repair(&self.shared, &self.task, store, fault).await;
+        self.repairs.set_refused(!is_safe);
+        if is_safe {
             self.restart_task();
         }
     }
@@ -966,7 +968,12 @@ impl TaskCoordinator {
             // Removed meanwhile.
             return;
         }
-        let page = self.page.clone();
+        let mut page = self.page.clone();
+        for (store, fault) in self.repairs.unrepairable() {
+            if let Some(progress) = page.stores.get_mut(&store) {
+                progress.set_needs_restart(fault);
+            }
+        }
         self.shared.status.send_if_modified(|status| {
             let before = status.tasks.insert(self.task.name.clone(), page.clone());
             before.as_ref() != Some(&page)

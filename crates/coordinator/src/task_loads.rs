@@ -107,6 +107,16 @@ pub(crate) enum Fault {
     Incomplete,
 }
 
+impl Fault {
+    pub fn cause(self) -> &'static str {
+        match self {
+            Fault::MissedPause => "it still logs the paused task",
+            Fault::NotLoaded => "it has not loaded the running task",
+            Fault::Incomplete => "it has missed a pause or a stop, so its log lacks changes",
+        }
+    }
+}
+
 #[derive(Debug, Default)]
 struct Store {
     last: TaskLoad,

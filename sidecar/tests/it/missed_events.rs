@@ -12,6 +12,7 @@ use pitr_proto::mvccpb::event::EventType;
 use tokio::runtime::Runtime;
 
 use crate::builtin::{World, raise_checkpoint, start_into};
+use crate::kms::Emulator;
 use crate::system::{Cluster, Storage, wait_until};
 
 const PAUSE: &str = "/tidb/br-stream/pause/t";
@@ -59,10 +60,17 @@ impl PauseWatch {
     }
 }
 
-/// A running log whose store follows the pause key for as long as the runtime exists.
+/// A running log that has a checkpoint.
 fn start() -> (World, Arc<Mutex<PauseWatch>>, Runtime) {
+    let (world, watch, runtime) = start_with(&[]);
+    raise_checkpoint(&world);
+    (world, watch, runtime)
+}
+
+/// A running log whose store follows the pause key for as long as the runtime exists.
+fn start_with(flags: &[&str]) -> (World, Arc<Mutex<PauseWatch>>, Runtime) {
     let world = World::start_by("", |cluster, archive| {
-        start_into(cluster, &archive.url(), &[]).json();
+        start_into(cluster, &archive.url(), flags).json();
     });
     let (state, runtime) = (Arc::<Mutex<PauseWatch>>::default(), Runtime::new().unwrap());
     let (etcd, mut watcher) = runtime.block_on(async {
@@ -82,7 +90,6 @@ fn start() -> (World, Arc<Mutex<PauseWatch>>, Runtime) {
             tikv.set_metrics(watch.metrics());
         }
     });
-    raise_checkpoint(&world);
     (world, state, runtime)
 }
 
@@ -109,6 +116,35 @@ fn a_store_that_missed_a_resume_is_made_to_load_the_task() {
     assert_eq!(watch.lock().skipped_scans, 0);
     raise_checkpoint(&world);
     world.daemon.wait_status("\"state\":\"running\"");
+    world.daemon.stop();
+}
+
+#[test]
+fn a_store_that_is_unsafe_to_repair_is_reported_with_the_advice_to_restart_it() {
+    const ALLOW: &str = "--allow-unsafe-version";
+    let kms = Emulator::start();
+    let (world, watch, _runtime) = start_with(&["--master-key", &kms.aws("right"), ALLOW]);
+    let change_log = |verb: &str| {
+        let command = ["log", verb, "--task-name", "t", "--json", ALLOW];
+        world.cluster.run(&command).json();
+    };
+    change_log("pause");
+    wait_until("the store pauses", || watch.lock().is_paused);
+    watch.lock().misses_next_event = true;
+    change_log("resume");
+
+    let has_advice = |text: String| {
+        let text = text.split_whitespace().collect::<Vec<_>>().join(" ");
+        text.contains("it has not loaded the running task")
+            && text.contains("restart that TiKV, because the KMS key")
+    };
+    wait_until("the page has it", || has_advice(world.daemon.page("/")));
+    wait_until("`status` has it", || {
+        has_advice(world.cluster.run(&["status"]).stdout)
+    });
+    let alert = "tikv_log_backup_task_status{task=\"t\"} 2";
+    wait_until(alert, || world.daemon.page("/metrics").contains(alert));
+    assert_eq!(watch.lock().pauses, 1);
     world.daemon.stop();
 }
 

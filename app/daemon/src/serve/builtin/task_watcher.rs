@@ -147,12 +147,43 @@ impl TaskWatcher {
         }
     }
 
+    /// Shows the stores in the state of the task, except those that have missed its pause and cannot be repaired.
     fn copy_state_to_stores(&self, task: &str) {
+        let failures = self.stores_to_restart(task);
         self.reports.board.task(task, |status| {
-            for log in &mut status.tikv_logs {
-                log.state.clone_from(&status.state);
+            let mut states: BTreeMap<u64, TaskState> = BTreeMap::new();
+            for log in &status.tikv_logs {
+                states.insert(log.store_id, status.state.clone());
             }
+            if status.state == TaskState::Paused {
+                for (id, failure) in &failures {
+                    let known = status.tikv_logs.iter().find(|log| log.store_id == *id);
+                    states.insert(*id, still_failing(known.map(|log| &log.state), failure));
+                }
+            }
+            status.tikv_logs = states
+                .into_iter()
+                .map(|(store_id, state)| TikvLog { store_id, state })
+                .collect();
         });
+    }
+
+    /// The stores that have missed a change of a task which is unsafe to pause. Only the leading coordinator knows them.
+    fn stores_to_restart(&self, task: &str) -> BTreeMap<u64, Failure> {
+        let coordinator = self.reports.board.snapshot().coordinator;
+        let progress = coordinator.and_then(|mut status| status.tasks.remove(task));
+        let stores = progress.unwrap_or_default().stores.into_iter();
+        stores
+            .filter(|(_, store)| store.needs_restart())
+            .map(|(id, store)| {
+                let failure = Failure::new(Code::TikvDoesNotFlush, store.not_counted)
+                    .at(store.address)
+                    .action(
+                        "restart that TiKV, because the KMS key of the task makes a pause unsafe",
+                    );
+                (id, failure)
+            })
+            .collect()
     }
 
     /// Shows a task as failing while a store that embeds the library reports a failure.
@@ -208,8 +239,12 @@ impl TaskWatcher {
     }
 
     /// Shows which stores flush their log.
-    fn show_flushes(&self, task: &Task, report: FlushReport) {
+    fn show_flushes(&self, task: &Task, mut report: FlushReport) {
         let (name, board) = (&task.name, &self.reports.board);
+        for (store, failure) in self.stores_to_restart(name) {
+            report.flushing.retain(|id| *id != store);
+            report.failures.insert(store, failure);
+        }
         if let Some(interval) = report.interval {
             self.reports.metrics.show_flush_interval(interval);
         }
