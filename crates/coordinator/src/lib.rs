@@ -31,7 +31,8 @@ pub mod flush_guard;
 pub mod gc_driver;
 #[doc(hidden)]
 pub mod leadership;
-mod load_repair;
+#[doc(hidden)]
+pub mod load_repair;
 #[doc(hidden)]
 pub mod own_log;
 mod pipelined;

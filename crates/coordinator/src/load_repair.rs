@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pitr_cluster::etcd::Lease;
-use pitr_cluster::tasks::{Task, TaskError};
+use pitr_cluster::tasks::{Task, TaskError, TaskRegistry};
 use tokio::time::Instant;
 
 use crate::leadership::Leadership;
@@ -118,12 +118,19 @@ async fn reload(shared: &Leadership, task: &str, store: u64) -> Result<bool, Tas
         .take(MAX_STOPPED_TASKS)
         .collect();
 
-    let lease = Lease::grant(shared.etcd.clone(), PAUSE_TTL).await?;
     shared.loads.lock().expect_reload();
-    let paused = shared
-        .tasks
-        .pause_leased(task, &stopped, value, lease.id())
-        .await;
+    pause_briefly(&shared.tasks, task, &stopped, value).await
+}
+
+/// Pauses a running task and the `stopped` ones, and ends that pause. False if nothing was written.
+pub async fn pause_briefly(
+    tasks: &TaskRegistry,
+    task: &str,
+    stopped: &[String],
+    value: Vec<u8>,
+) -> Result<bool, TaskError> {
+    let lease = Lease::grant(tasks.etcd().clone(), PAUSE_TTL).await?;
+    let paused = tasks.pause_leased(task, stopped, value, lease.id()).await;
     // At once: a watch that reconnected in between would get the resume without the pause.
     lease.end(REVOKE_TIMEOUT).await;
     paused

@@ -14,11 +14,14 @@ pub mod store_metrics;
 pub mod tidb;
 
 use std::ops::Deref;
+use std::sync::Arc;
 use std::time::Duration;
 
 use pitr_capture::Clients;
 pub use pitr_capture::{members, task_state};
+use pitr_cluster::etcd::EtcdClient;
 use pitr_cluster::kv::KvClient;
+use pitr_cluster::tasks::TaskRegistry;
 use pitr_cluster::tls::Security;
 use pitr_failure::Failure;
 use pitr_format::Ts;
@@ -53,6 +56,14 @@ impl Cluster {
             metrics: StoreMetrics::new(security.clone()),
             counter_publishers: CounterPublishers::new(security.clone()),
         })
+    }
+
+    /// The same cluster with another client of its etcd, such as a simulated one.
+    #[must_use]
+    pub fn with_etcd(mut self, etcd: Arc<EtcdClient>) -> Self {
+        self.clients.tasks = TaskRegistry::new(etcd.clone());
+        self.clients.etcd = etcd;
+        self
     }
 
     /// PD's time.

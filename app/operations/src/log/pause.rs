@@ -13,6 +13,9 @@ use pitr_foundation::cluster::{Cluster, gc_holds};
 use super::{Standing, find_task, require_safe_change};
 use crate::preflight::Exception;
 
+/// The pause by which the coordinator repairs a store can begin or end between the read and the write of an attempt.
+const ATTEMPTS: usize = 5;
+
 /// A task that is paused.
 #[derive(Clone, Debug)]
 pub struct Paused {
@@ -35,6 +38,22 @@ pub async fn pause(
     exceptions: &[Exception],
 ) -> Result<Paused, Failure> {
     keys::check_name(task)?;
+    for _ in 1..ATTEMPTS {
+        match try_pause(cluster, task, gc_ttl, message, exceptions).await {
+            Err(failure) if matches!(failure.code, Code::AlreadyPaused | Code::NotPaused) => {}
+            result => return result,
+        }
+    }
+    try_pause(cluster, task, gc_ttl, message, exceptions).await
+}
+
+async fn try_pause(
+    cluster: &Cluster,
+    task: &str,
+    gc_ttl: Duration,
+    message: Option<&str>,
+    exceptions: &[Exception],
+) -> Result<Paused, Failure> {
     let standing = Standing::of(cluster, task).await?;
     if standing.pause.is_none() {
         require_safe_change(cluster, &find_task(cluster, task).await?, exceptions).await?;

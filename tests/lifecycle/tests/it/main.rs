@@ -3,6 +3,7 @@
 
 mod catalog;
 mod detectors;
+mod leased_pauses;
 mod losses;
 mod seals;
 mod second_copies;
