@@ -23,13 +23,16 @@ pub mod claims;
 pub mod coordinator;
 #[doc(hidden)]
 pub mod directory;
+#[cfg(test)]
+mod fixed_recovery;
 #[doc(hidden)]
 pub mod flush_guard;
 #[doc(hidden)]
 pub mod gc_driver;
 #[doc(hidden)]
 pub mod leadership;
-mod load_repair;
+#[doc(hidden)]
+pub mod load_repair;
 #[doc(hidden)]
 pub mod own_log;
 mod pipelined;
@@ -47,6 +50,7 @@ pub mod spans;
 pub mod status;
 #[doc(hidden)]
 pub mod store_counts;
+mod store_pages;
 #[doc(hidden)]
 pub mod streams;
 #[doc(hidden)]

@@ -6,14 +6,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::stream::{StreamExt, iter};
 use pitr_cluster::etcd::Lease;
-use pitr_cluster::tasks::{Task, TaskError};
+use pitr_cluster::tasks::{Task, TaskError, TaskRegistry};
 use tokio::time::Instant;
 
 use crate::leadership::Leadership;
+use crate::store_pages;
 use crate::task_loads::{Fault, TaskLoad};
-use crate::witness::PAGES_AT_ONCE;
 
 /// How long the pause of a reload lasts if its lease is not revoked.
 const PAUSE_TTL: Duration = Duration::from_secs(10);
@@ -52,30 +51,20 @@ pub(crate) async fn read_stores(
         shared.loads.lock().retain(exists);
     }
 
-    let mut requests = Vec::new();
-    for endpoint in endpoints.iter() {
-        if let Some(address) = &endpoint.own_status_address {
-            let (store, page) = (endpoint.store_id, (shared.options.metrics)(address.clone()));
-            requests.push(async move { (store, page.await) });
-        }
-    }
-    let (mut pages, mut stores) = (iter(requests).buffer_unordered(PAGES_AT_ONCE), Vec::new());
-    while let Some((store, page)) = pages.next().await {
-        if page.is_ok_and(|page| record(&shared, store, &task, registered, &page)) {
-            stores.push(store);
-        }
-    }
-    stores
+    let recorded = store_pages::read(&shared, |store, page| {
+        record(&shared, store, &task, registered, page)
+    })
+    .await;
+    recorded
+        .into_iter()
+        .filter_map(|(store, is_recorded)| is_recorded?.then_some(store))
+        .collect()
 }
 
-/// Repairs the fault of a store, and logs the result. Returns whether the stores may have unloaded the task.
+/// Repairs the fault of a store, and logs the result. Returns false if a pause is unsafe; otherwise the stores may have unloaded the task.
 pub(crate) async fn repair(shared: &Leadership, task: &Task, store: u64, fault: Fault) -> bool {
     let name = task.name.as_str();
-    let cause = match fault {
-        Fault::MissedPause => "it still logs the paused task",
-        Fault::NotLoaded => "it has not loaded the running task",
-        Fault::Incomplete => "it has missed a pause or a stop, so its log lacks changes",
-    };
+    let cause = fault.cause();
     if let Err(reason) = shared.options.recovery.check_safe_change(task).await {
         tracing::error!(
             task = name,
@@ -129,12 +118,19 @@ async fn reload(shared: &Leadership, task: &str, store: u64) -> Result<bool, Tas
         .take(MAX_STOPPED_TASKS)
         .collect();
 
-    let lease = Lease::grant(shared.etcd.clone(), PAUSE_TTL).await?;
     shared.loads.lock().expect_reload();
-    let paused = shared
-        .tasks
-        .pause_leased(task, &stopped, value, lease.id())
-        .await;
+    pause_briefly(&shared.tasks, task, &stopped, value).await
+}
+
+/// Pauses a running task and the `stopped` ones, and ends that pause. False if nothing was written.
+pub async fn pause_briefly(
+    tasks: &TaskRegistry,
+    task: &str,
+    stopped: &[String],
+    value: Vec<u8>,
+) -> Result<bool, TaskError> {
+    let lease = Lease::grant(tasks.etcd().clone(), PAUSE_TTL).await?;
+    let paused = tasks.pause_leased(task, stopped, value, lease.id()).await;
     // At once: a watch that reconnected in between would get the resume without the pause.
     lease.end(REVOKE_TIMEOUT).await;
     paused
