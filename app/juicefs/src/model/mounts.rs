@@ -22,6 +22,15 @@ pub(crate) struct Mount {
     pub is_read_only: bool,
 }
 
+/// A line of the kernel's table of mounts.
+struct Entry {
+    point: VolumePath,
+    /// The folder of the file system that is bound there.
+    root: VolumePath,
+    /// The name of the volume; `None` for other file systems.
+    volume: Option<Vec<u8>>,
+}
+
 /// If a local path is in a mount of the volume with these settings, returns the mount point and the folder that is mounted there.
 pub(super) async fn containing(
     setting: &[u8],
@@ -34,8 +43,7 @@ pub(super) async fn containing(
 /// Like [`containing`], with everything that is known of the mount.
 pub(crate) async fn describe(setting: &[u8], local: &[&[u8]]) -> Option<Mount> {
     let setting = Setting::parse(setting).ok()?;
-    let table = std::fs::read("/proc/self/mountinfo").ok()?;
-    let (mount, root) = in_table(&table, &setting.name, local)?;
+    let (mount, root) = in_table(table(), &setting.name, local)?;
     // Only the owner of a mount may read its configuration. Others have only the name of the volume.
     let Some(config) = read_config(&mount).await else {
         return Some(Mount {
@@ -60,17 +68,8 @@ pub(crate) async fn describe(setting: &[u8], local: &[&[u8]]) -> Option<Mount> {
 
 /// Returns the mount points of all JuiceFS volumes.
 pub(crate) fn points() -> Vec<VolumePath> {
-    let table = std::fs::read("/proc/self/mountinfo").unwrap_or_default();
-    let point = |line: &[u8]| {
-        let mut fields = line.split(|byte| *byte == b' ');
-        let bytes = unescape(fields.nth(4)?);
-        let is_volume = fields.any(|field| field.starts_with(b"JuiceFS:"));
-        is_volume.then(|| VolumePath::of_names(&path::split(&bytes)))
-    };
-    table
-        .split(|byte| *byte == b'\n')
-        .filter_map(point)
-        .collect()
+    let volumes = table().into_iter().filter(|it| it.volume.is_some());
+    volumes.map(|it| it.point).collect()
 }
 
 /// Returns each mount point of the volume with these settings, and the folder that is mounted there.
@@ -82,25 +81,38 @@ pub(crate) async fn all(setting: &[u8]) -> Vec<(VolumePath, VolumePath)> {
     found
 }
 
-/// Returns the innermost mount point above a local path, and what is bound to it, if that is a volume of this name.
-fn in_table(table: &[u8], name: &str, local: &[&[u8]]) -> Option<(VolumePath, VolumePath)> {
-    let parse = |line: &[u8]| {
+/// Returns the mounts of this machine; none if they cannot be read.
+fn table() -> Vec<Entry> {
+    parse(&std::fs::read("/proc/self/mountinfo").unwrap_or_default())
+}
+
+fn parse(table: &[u8]) -> Vec<Entry> {
+    let entry = |line: &[u8]| {
         let fields: Vec<_> = line.split(|byte| *byte == b' ').collect();
         let separator = fields.iter().position(|field| *field == b"-")?;
         let path_at = |index: usize| {
             let bytes = unescape(fields.get(index)?);
             Some(VolumePath::of_names(&path::split(&bytes)))
         };
-        let is_volume =
-            fields.get(separator + 2)?.strip_prefix(b"JuiceFS:") == Some(name.as_bytes());
-        Some((path_at(4)?, path_at(3)?, is_volume))
+        let volume = fields.get(separator + 2)?.strip_prefix(b"JuiceFS:");
+        Some(Entry {
+            point: path_at(4)?,
+            root: path_at(3)?,
+            volume: volume.map(unescape),
+        })
     };
-    let (mount, root, is_volume) = table
+    table
         .split(|byte| *byte == b'\n')
-        .filter_map(parse)
-        .filter(|(mount, ..)| local.starts_with(&mount.names()))
-        .max_by_key(|(mount, ..)| mount.as_bytes().len())?;
-    is_volume.then_some((mount, root))
+        .filter_map(entry)
+        .collect()
+}
+
+/// Returns the innermost mount point above a local path, and what is bound to it, if that is a volume of this name.
+fn in_table(table: Vec<Entry>, name: &str, local: &[&[u8]]) -> Option<(VolumePath, VolumePath)> {
+    let entry = (table.into_iter())
+        .filter(|it| local.starts_with(&it.point.names()))
+        .max_by_key(|it| it.point.as_bytes().len())?;
+    (entry.volume? == name.as_bytes()).then_some((entry.point, entry.root))
 }
 
 /// The kernel writes some bytes as a backslash and three octal digits.
@@ -144,7 +156,7 @@ mod tests {
 53 22 0:46 / /mnt/other rw - fuse.juicefs JuiceFS:other rw
 ";
         let found = |local: &str| {
-            let (mount, root) = in_table(table, "vol", &path::split(local.as_bytes()))?;
+            let (mount, root) = in_table(parse(table), "vol", &path::split(local.as_bytes()))?;
             Some(format!("{root} at {mount}"))
         };
         assert_eq!(found("/mnt/my vol/a").unwrap(), "/ at /mnt/my vol");
