@@ -24,10 +24,12 @@ const INODES_PER_READ: usize = 4096;
 /// The physical part of a TSO may be behind the time by so much.
 const TSO_PRECISION_MS: u64 = 100;
 
-/// The three points in time.
+/// The points in time.
 const BEFORE: usize = 0;
 const AFTER: usize = 1;
 const LATEST: usize = 2;
+/// The one whose state the live files should have: `LATEST`, or that to which an undo has returned them.
+const CURRENT: usize = 3;
 
 pub(super) fn time_of(time: FileTime) -> Time {
     (time.seconds, time.nanoseconds)
@@ -102,19 +104,22 @@ struct Reader<'a> {
     volume: &'a str,
     target: &'a Target,
     paths: &'a [VolumePath],
-    times: [Ts; 3],
-    names: [Names<'a>; 3],
+    times: [Ts; 4],
+    names: [Names<'a>; 4],
 }
 
-/// `paths`: the stored paths that are undone. Also returns how many files of the burst existed neither before it nor at its end.
+/// `paths`: the stored paths that are undone. `until`: later changes of files are ignored, including those of the burst. Also returns how
+/// many files of the burst existed neither before it nor at its end.
 pub(super) async fn read(
     log: &Differences,
     volume: &str,
     target: &Target,
     paths: &[VolumePath],
+    until: Ts,
 ) -> Result<(Changes, usize), Failure> {
     let [before, last] = target.period();
-    let times = [before, last, log.moments()[1]];
+    let latest = log.moments()[1];
+    let times = [before, last.min(until), latest, latest.min(until)];
     let mut reader = Reader {
         data: log.data(),
         volume,
@@ -197,7 +202,7 @@ impl<'a> Reader<'a> {
     async fn read_objects(&mut self, inodes: &[u64]) -> Result<Vec<Object>, Failure> {
         let before = self.read_page(inodes, BEFORE).await?;
         let after = self.read_page(inodes, AFTER).await?;
-        let latest = self.read_page(inodes, LATEST).await?;
+        let latest = self.read_page(inodes, CURRENT).await?;
         self.names[BEFORE].prefetch(inodes).await?;
         self.names[AFTER].prefetch(inodes).await?;
         let mut objects = Vec::new();

@@ -176,6 +176,27 @@ impl Changes {
         }
     }
 
+    /// Takes the inodes that another undo has returned to an earlier point in time from `earlier`, which describes the burst as if the
+    /// archive ended then. What happened to them afterwards is undone already, whether it was a part of this burst or not.
+    pub fn rewind(self, earlier: Changes, is_returned: impl Fn(u64) -> bool) -> Self {
+        let (mut objects, mut folders) = (self.objects, self.folders);
+        objects.retain(|it| !is_returned(it.inode));
+        objects.extend(
+            earlier
+                .objects
+                .into_iter()
+                .filter(|it| is_returned(it.inode)),
+        );
+        for (inode, folder) in earlier.folders {
+            let known = folders.entry(inode).or_insert_with(|| folder.clone());
+            if is_returned(inode) {
+                known.slots.extend(folder.slots);
+                (known.after, known.modified) = (folder.after, folder.modified);
+            }
+        }
+        Changes::new(objects, folders, self.ended)
+    }
+
     pub fn object(&self, item: &Item) -> &Object {
         &self.objects[item.object]
     }

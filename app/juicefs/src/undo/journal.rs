@@ -10,6 +10,7 @@
 //! | `N.done` | its [`Summary`] |
 //! | `N.revert`, `N.reverted` | the same for taking it back. The first is only a mark, because the steps follow from the plan |
 //! | `modes` | the real modes of folders that are opened for the run |
+//! | `links.json` | the [change times](super::links) of files whose lost hard links are staged |
 //! | `staged/` | restored files and folders before they get their names, and after a revert |
 //! | `aside/`, `aside-N.M/` | what was displaced, under its path in the volume |
 
@@ -72,6 +73,10 @@ impl Target {
 
     pub fn includes(&self, inode: &u64) -> bool {
         self.inodes.binary_search(inode).is_ok()
+    }
+
+    pub fn shares_inodes(&self, other: &Target) -> bool {
+        self.inodes.iter().any(|it| other.includes(it))
     }
 
     pub fn has_any(&self, paths: &[String]) -> bool {
@@ -367,7 +372,7 @@ pub(super) fn lock(home: &Handle) -> io::Result<Option<File>> {
     }
 }
 
-fn read<T: DeserializeOwned>(dir: &Handle, name: &str) -> io::Result<Option<T>> {
+pub(super) fn read<T: DeserializeOwned>(dir: &Handle, name: &str) -> io::Result<Option<T>> {
     let file = match File::open(dir.local_of(name)) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
         opened => opened?,
@@ -378,7 +383,12 @@ fn read<T: DeserializeOwned>(dir: &Handle, name: &str) -> io::Result<Option<T>> 
 }
 
 /// The file appears complete or not at all.
-fn write(mount: &Mounted, dir: &Handle, name: &str, value: &impl Serialize) -> io::Result<()> {
+pub(super) fn write(
+    mount: &Mounted,
+    dir: &Handle,
+    name: &str,
+    value: &impl Serialize,
+) -> io::Result<()> {
     let temporary = dir.local_of("record.part");
     let mut out = BufWriter::new(File::create(&temporary)?);
     serde_json::to_writer(&mut out, value)?;

@@ -7,8 +7,10 @@ use pitr_volume::path::VolumePath;
 
 use super::UNDO_FOLDER;
 use super::changes::Changes;
+use super::links::Links;
 use super::mounted::{Mounted, Seen};
 use super::plan::{Place, Problem, Slot, Stamp, Time};
+use super::planner::History;
 
 /// The names in renamed folders among which later files are looked for. Those are safe anyway, and only listed.
 const MAX_WALKED_NAMES: usize = 10_000;
@@ -29,35 +31,40 @@ pub(super) struct Live {
     pub entries: HashMap<Slot, Result<Seen, Problem>>,
     /// Everything in the folders that the burst added.
     pub listings: HashMap<u64, Result<Vec<Slot>, Problem>>,
-    /// What stands for an inode that is gone: a new folder with its name, or the copy of a file that another undo has restored.
+    /// What stands for an inode that is gone: a new folder with its name, or the copy that another undo has restored.
     pub successors: HashMap<u64, u64>,
     /// Files that were changed after the burst, each with a folder above it that the burst renamed.
     pub later: Vec<(u64, VolumePath)>,
 }
 
 impl Live {
-    /// `touched`: the inodes that undos have placed or changed.
-    pub fn observe(
-        mount: &Mounted,
-        changes: &Changes,
-        touched: &HashMap<u64, Time>,
-    ) -> io::Result<Self> {
+    pub fn observe(mount: &Mounted, changes: &Changes, history: &History) -> io::Result<Self> {
         mount.forget_all();
+        let mut live = Live::default();
+        // The undo of a later burst may have restored the folders that this one left.
+        for (inode, folder) in &changes.folders {
+            let copy = history.returned.get(inode).map(|it| it.inode);
+            if let Some(copy) = copy.filter(|copy| copy != inode && folder.after.is_some()) {
+                live.successors.insert(*inode, copy);
+            }
+        }
         for (inode, folder) in &changes.folders {
             for slot in &folder.slots {
                 mount.add_place(*inode, Place::Volume(slot.clone()));
+                mount.add_place(live.successor(*inode), Place::Volume(live.slot(slot)));
             }
         }
-        let mut live = Live::default();
         let inodes: Vec<_> = mount.places().into_keys().collect();
         let found = mount.in_parallel(&inodes, |inode| locate(mount, *inode))?;
         for (inode, found) in inodes.into_iter().zip(found) {
             live.folders.extend(found.map(|found| (inode, found)));
         }
+        live.successors
+            .retain(|_, copy| live.folders.contains_key(copy));
         live.find_successors(mount, changes);
         live.list_added_folders(mount, changes)?;
         live.read_entries(mount, changes)?;
-        live.find_copies(changes, touched);
+        live.find_copies(changes, &history.touched);
         live.find_later_files(mount, changes);
         mount.check_running()?;
         Ok(live)
@@ -100,9 +107,10 @@ impl Live {
 
     /// Programs create a missing folder again. The lost files then belong into the new one.
     fn find_successors(&mut self, mount: &Mounted, changes: &Changes) {
-        let renamed: HashSet<_> = changes
+        let taken: HashSet<_> = changes
             .folder_items()
             .filter_map(|(item, inode)| item.is_rename().then_some(inode))
+            .chain(self.successors.values().copied())
             .collect();
         let in_burst = (changes.folder_items())
             .filter(|(item, _)| item.from.is_none())
@@ -114,12 +122,12 @@ impl Live {
         let mut deleted: Vec<_> = in_burst.chain(later).collect();
         deleted.sort_by(|a, b| a.0.path.cmp(&b.0.path));
         for (to, inode, is_later) in deleted {
-            if self.located(inode).is_none()
+            if self.located(self.successor(inode)).is_none()
                 && let parent = self.successor(to.slot.folder)
                 && self.located(parent).is_some()
                 && let Ok(Some(parent)) = mount.folder(parent)
                 && let Ok(Some(folder)) = mount.subfolder(&parent, &to.slot.name.0)
-                && !renamed.contains(&folder.inode)
+                && !taken.contains(&folder.inode)
                 && !(is_later && changes.folders.contains_key(&folder.inode))
                 && let Some(found) = locate(mount, folder.inode)
             {
@@ -132,6 +140,7 @@ impl Live {
     fn list_added_folders(&mut self, mount: &Mounted, changes: &Changes) -> io::Result<()> {
         let added: Vec<_> = changes
             .folder_items()
+            .map(|(item, inode)| (item, self.successor(inode)))
             .filter(|(item, inode)| item.to.is_none() && self.located(*inode).is_some())
             .map(|(_, inode)| inode)
             .collect();
@@ -154,9 +163,14 @@ impl Live {
             .filter(|slot| !slot.name.0.is_empty() && self.located(slot.folder).is_some())
             .collect();
         let slots = Vec::from_iter(slots);
+        let links = Links::read(mount)?;
         let read = |slot: &Slot| -> io::Result<Option<Seen>> {
             let folder = mount.folder(slot.folder)?.ok_or(ErrorKind::NotFound)?;
-            mount.stat(&folder, &slot.name.0)
+            let found = mount.stat(&folder, &slot.name.0)?;
+            Ok(found.map(|seen| Seen {
+                changed: links.changed(&seen),
+                ..seen
+            }))
         };
         let found = mount.in_parallel(&slots, read)?;
         for (slot, seen) in slots.into_iter().zip(found) {

@@ -9,7 +9,7 @@
 //! | `archive`, `changes` | what the burst did |
 //! | `mounted`, `live` | access to the mount, and what it shows now |
 //! | `planner`, `schedule`, `plan` | which steps are made, and in which order; without I/O |
-//! | `contents`, `staging` | prepare what is restored |
+//! | `contents`, `staging`, `links` | prepare what is restored |
 //! | `executor` | makes the steps |
 //! | `journal`, `rounds` | record them, and resume or revert them |
 //! | `run` | the order of all that |
@@ -20,6 +20,7 @@ mod contents;
 mod discovery;
 mod executor;
 mod journal;
+mod links;
 mod live;
 mod mounted;
 mod plan;

@@ -187,6 +187,9 @@ pub(super) enum Work {
 pub(super) struct Task {
     /// Those of its items. The first identifies the task.
     pub keys: Vec<u64>,
+    /// The inodes of its objects: in the archive, and in the live volume.
+    #[serde(default)]
+    pub objects: Vec<[u64; 2]>,
     pub changes: Vec<Change>,
     pub work: Work,
 }
@@ -240,6 +243,12 @@ pub(super) struct Plan {
     /// The modification times of folders before and after it. They are set last, because each rename changes them.
     pub times: BTreeMap<u64, [Time; 2]>,
     pub places: Places,
+    /// The inodes in the archive that it does not undo completely.
+    #[serde(default)]
+    pub unfinished: BTreeSet<u64>,
+    /// The live inodes that get a lost name although they were changed after the burst. It does not explain their change times.
+    #[serde(default)]
+    pub changed_later: BTreeSet<u64>,
 }
 
 impl Plan {

@@ -3,8 +3,9 @@
 //! An item is undone only if the live file is what the burst left, its old name is free or becomes free, and everything else that it
 //! depends on is undone too.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 
+use pitr_format::Ts;
 use pitr_volume::keys::Kind;
 use pitr_volume::path::VolumePath;
 
@@ -38,6 +39,34 @@ pub(super) struct History {
     pub settled: HashSet<u64>,
     /// The inodes that undos have placed or changed, each with the latest change time that this can explain.
     pub touched: HashMap<u64, Time>,
+    /// The inodes of the archive that the undos of later bursts have returned to an earlier state.
+    pub returned: HashMap<u64, Returned>,
+}
+
+/// See [`History::returned`].
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Returned {
+    /// The point in time of that state: during this burst, or after it.
+    pub at: Ts,
+    /// The live inode. It is another one if it was restored.
+    pub inode: u64,
+}
+
+impl History {
+    /// The points in time of [`History::returned`].
+    pub fn returned_to(&self) -> BTreeSet<Ts> {
+        self.returned.values().map(|it| it.at).collect()
+    }
+
+    pub fn is_returned_to(&self, inode: u64, at: Ts) -> bool {
+        self.returned.get(&inode).is_some_and(|it| it.at == at)
+    }
+
+    /// Whether nothing but undos has changed a live file since one of them placed or verified it.
+    fn explains(&self, seen: &Seen) -> bool {
+        let until = self.touched.get(&seen.stamp.inode);
+        until.is_some_and(|until| seen.changed <= *until)
+    }
 }
 
 /// A name that has to be prepared before the plan can be executed.
@@ -104,6 +133,8 @@ pub(super) struct Planner<'a> {
     dependents: HashMap<usize, Vec<(usize, Option<&'static str>)>>,
     pub resets: Vec<Task>,
     problems: Vec<(Change, Problem)>,
+    /// The inodes in the archive whose attributes cannot be reset.
+    not_reset: Vec<u64>,
 }
 
 impl<'a> Planner<'a> {
@@ -126,6 +157,7 @@ impl<'a> Planner<'a> {
             dependents: HashMap::new(),
             resets: Vec::new(),
             problems: Vec::new(),
+            not_reset: Vec::new(),
         };
         let successors: HashSet<_> = live.successors.values().copied().collect();
         for item in &changes.items {
@@ -174,6 +206,24 @@ impl<'a> Planner<'a> {
                 !matches!(problem, Problem::Kept(_)) || seen.insert(change.path.clone())
             })
             .collect()
+    }
+
+    /// See [`Plan::unfinished`](super::plan::Plan::unfinished).
+    pub fn unfinished(&self) -> BTreeSet<u64> {
+        let blocked = self.moves.iter().filter(|it| it.state.is_err());
+        (blocked.map(|it| it.object.inode))
+            .chain(self.not_reset.iter().copied())
+            .collect()
+    }
+
+    /// See [`Plan::changed_later`](super::plan::Plan::changed_later).
+    pub fn changed_later(&self) -> BTreeSet<u64> {
+        let linked = self.moves.iter().filter_map(|it| {
+            let inode = self.live.successor(it.object.inode);
+            let seen = self.live.having(it.link.as_ref()?, inode)?;
+            (!self.is_unchanged(it.object, &seen)).then_some(inode)
+        });
+        linked.collect()
     }
 
     /// Whether a move only makes room for a restored name. The line of that stands for both.
@@ -234,26 +284,22 @@ impl<'a> Planner<'a> {
     }
 
     fn is_unchanged(&self, object: &Object, seen: &Seen) -> bool {
-        // The later history of the original says nothing about its copy.
+        // The history of the original says nothing about its copy, unless it ends at the point in time that was copied.
         let inode = seen.stamp.inode;
-        let is_comparable = inode != object.inode || !object.has_other_changes;
+        let is_comparable = !object.has_other_changes
+            || (inode != object.inode && !self.history.returned.contains_key(&object.inode));
         let Some(after) = object.after.as_ref().filter(|_| is_comparable) else {
             return false;
         };
         if object.kind == Kind::Folder {
             return seen.stamp.access() == after.stamp.access();
         }
-        // Staging a lost hard link advances the change time.
-        let [before, left] = object.names();
-        let is_touched = (self.history.touched.get(&inode))
-            .is_some_and(|until| seen.changed <= *until)
-            || (!object.is_overwritten && before.len() > left.len());
         let is_same = seen.stamp
             == Stamp {
                 inode,
                 ..after.stamp
             };
-        is_same && (is_touched || object.changed == Some(seen.changed))
+        is_same && (self.history.explains(seen) || object.changed == Some(seen.changed))
     }
 
     fn add_move(&mut self, item: &'a Item, successors: &HashSet<u64>) {
@@ -315,12 +361,36 @@ impl<'a> Planner<'a> {
             }
             let [_, left] = object.names();
             let mut slots = left.iter().map(|name| live.slot(&name.slot));
-            new.link = slots.find(|slot| !object.is_overwritten && is_back(slot));
+            new.link = slots
+                .find(|slot| !object.is_overwritten && is_back(slot))
+                .or_else(|| self.restored_name(object));
             if let Some(staged) = self.staged.get(&new.item.key) {
                 new.stamp = staged.clone()?;
             }
         }
         to.transpose().map(|_| true)
+    }
+
+    /// A name under which an earlier round has restored a file, if that is unchanged.
+    fn restored_name(&self, object: &Object) -> Option<Slot> {
+        let may_exist = object.kind != Kind::Folder && !self.history.settled.is_empty();
+        let before = object.before.as_ref().filter(|_| may_exist)?;
+        let is_settled = |key| self.history.settled.contains(&key);
+        (before.names.iter())
+            .filter(|name| is_settled(key_of(object.inode, [None, Some(*name)])))
+            .map(|name| self.live.slot(&name.slot))
+            .find(|slot| {
+                let Some(Ok(seen)) = self.live.entries.get(slot) else {
+                    return false;
+                };
+                let inode = seen.stamp.inode;
+                self.history.explains(seen)
+                    && seen.stamp
+                        == (Stamp {
+                            inode,
+                            ..before.stamp
+                        })
+            })
     }
 
     fn block(&mut self, position: usize, problem: Problem) {
@@ -476,9 +546,9 @@ impl<'a> Planner<'a> {
                 },
             };
             let change = line(Action::Reset, &before.names[0].path);
-            match found {
-                Err(problem) => self.problems.push((change, problem)),
-                Ok(seen) if !is_needed(&seen.stamp) => {}
+            let problem = match found {
+                Err(problem) => problem,
+                Ok(seen) if !is_needed(&seen.stamp) => continue,
                 Ok(seen) if self.is_unchanged(object, &seen) => {
                     let reset = Reset {
                         slots,
@@ -486,10 +556,13 @@ impl<'a> Planner<'a> {
                         to,
                         extended,
                     };
-                    self.add_reset(key, change, reset);
+                    self.add_reset(key, vec![[object.inode, inode]], change, reset);
+                    continue;
                 }
-                Ok(_) => self.problems.push((change, Problem::Kept(CHANGED))),
-            }
+                Ok(_) => Problem::Kept(CHANGED),
+            };
+            self.not_reset.push(object.inode);
+            self.problems.push((change, problem));
         }
     }
 
@@ -499,9 +572,10 @@ impl<'a> Planner<'a> {
         Slot::new(folder, &slot.name.0)
     }
 
-    fn add_reset(&mut self, key: u64, change: Change, reset: Reset) {
+    fn add_reset(&mut self, key: u64, objects: Vec<[u64; 2]>, change: Change, reset: Reset) {
         self.resets.push(Task {
             keys: vec![key],
+            objects,
             changes: vec![change],
             work: Work::Reset(Box::new(reset)),
         });
@@ -520,7 +594,7 @@ impl<'a> Planner<'a> {
             let (Some(folder), Some(before)) = (successor, &changes.object(item).before) else {
                 continue;
             };
-            if self.history.settled.contains(&item.key) {
+            if item.from.is_some() || self.history.settled.contains(&item.key) {
                 continue;
             }
             let from = folder.seen.stamp;
@@ -541,7 +615,12 @@ impl<'a> Planner<'a> {
                 extended: Extended::between(&after.extended, &before.extended),
             };
             if reset.from.access() != reset.to.access() || !reset.extended.is_empty() {
-                self.add_reset(item.key, line(Action::Reset, &folder.path), reset);
+                self.add_reset(
+                    item.key,
+                    Vec::new(),
+                    line(Action::Reset, &folder.path),
+                    reset,
+                );
             }
         }
     }

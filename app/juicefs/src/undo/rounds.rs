@@ -1,7 +1,9 @@
 //! Plans, applies, resumes and reverts the rounds of an undo. Everything here blocks, and nothing needs the archive.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashSet};
 use std::io;
+
+use pitr_format::Ts;
 
 use super::changes::Changes;
 use super::executor::{Outcome, execute};
@@ -9,7 +11,7 @@ use super::journal::{DONE, PLAN, REVERT, REVERTED, Round, Summary, Target, Undo}
 use super::live::Live;
 use super::mounted::Mounted;
 use super::plan::{Change, Plan, Problem};
-use super::planner::{History, Need, Planner, Staged};
+use super::planner::{History, Need, Planner, Returned, Staged};
 use super::schedule::schedule;
 
 /// What became of each line of a plan.
@@ -33,19 +35,25 @@ pub(super) fn history(
     target: &Target,
 ) -> io::Result<History> {
     let mut history = History::default();
-    let is_related = |undo: &&Undo| undo.target().inodes.iter().any(|it| target.includes(it));
-    for undo in undos.iter().filter(is_related) {
+    for undo in undos.iter().filter(|it| it.target().shares_inodes(target)) {
+        let [before, last] = undo.target().period();
+        let is_later = before >= target.period()[0] && last > target.period()[0];
+        let is_in_effect = current != Some(undo.number) && !undo.is_reverting();
         for round in &undo.rounds {
             let (summary, plan) = (round.done.as_ref(), undo.plan(round.number)?);
             let ended = undo.end_of(mount, round)?.unwrap_or((i64::MAX, 0));
             if current == Some(undo.number) {
                 mount.add_places(&plan.places);
             }
+            if let Some(summary) = summary.filter(|_| is_later && is_in_effect) {
+                add_returned(&mut history, &plan, summary, before);
+            }
             for task in plan.tasks() {
                 if summary.is_some_and(|it| it.kept.contains(&task.key())) {
                     continue;
                 }
-                for inode in task.inodes() {
+                let inodes = task.inodes().into_iter();
+                for inode in inodes.filter(|it| !plan.changed_later.contains(it)) {
                     let until = history.touched.entry(inode).or_insert(ended);
                     *until = ended.max(*until);
                 }
@@ -59,6 +67,39 @@ pub(super) fn history(
     Ok(history)
 }
 
+/// Adds what a round has returned completely to its state at `at`.
+fn add_returned(history: &mut History, plan: &Plan, summary: &Summary, at: Ts) {
+    let not_done: HashSet<_> = (plan.tasks())
+        .filter(|it| summary.kept.contains(&it.key()) || summary.failed.contains(&it.key()))
+        .flat_map(|task| task.objects.iter().map(|[archived, _]| *archived))
+        .collect();
+    for [archived, inode] in plan.tasks().flat_map(|task| task.objects.iter().copied()) {
+        let is_earliest = history.returned.get(&archived).is_none_or(|it| at <= it.at);
+        if is_earliest && !not_done.contains(&archived) && !plan.unfinished.contains(&archived) {
+            history.returned.insert(archived, Returned { at, inode });
+        }
+    }
+}
+
+/// Whether another round would get no further. Files that it has kept may have been changed by another undo since.
+pub(super) fn is_finished(mount: &Mounted, undos: &[Undo], undo: &Undo) -> io::Result<bool> {
+    let Some(last) = undo.rounds.last().filter(|_| undo.is_complete()) else {
+        return Ok(false);
+    };
+    let ended = undo.end_of(mount, last)?;
+    let is_related =
+        |it: &&Undo| it.number != undo.number && it.target().shares_inodes(undo.target());
+    for other in undos.iter().filter(is_related) {
+        for round in &other.rounds {
+            if other.end_of(mount, round)? > ended {
+                let has_kept = last.done.as_ref().is_some_and(|it| !it.kept.is_empty());
+                return Ok(!has_kept && undo.plan(last.number)?.unfinished.is_empty());
+            }
+        }
+    }
+    Ok(true)
+}
+
 pub(super) fn draft(
     mount: &Mounted,
     changes: &Changes,
@@ -66,7 +107,7 @@ pub(super) fn draft(
     staged: &Staged,
     round: usize,
 ) -> io::Result<Draft> {
-    let live = Live::observe(mount, changes, &history.touched)?;
+    let live = Live::observe(mount, changes, history)?;
     let planner = Planner::decide(changes, &live, history, staged);
     Ok(Draft {
         plan: schedule(&planner, round, mount.places()),

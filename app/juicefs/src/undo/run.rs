@@ -1,6 +1,6 @@
 //! The course of one command.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::ffi::OsStr;
 use std::fs::File;
 use std::io;
@@ -12,6 +12,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use pitr_failure::{Code, Failure, advice, command};
+use pitr_format::Ts;
 use pitr_foundation::juicefs::range_of;
 use pitr_foundation::storage::quoted;
 use pitr_foundation::time::{self, Point};
@@ -38,6 +39,8 @@ use crate::model::volumes;
 use crate::search::Archived;
 
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
+/// The later bursts that are named.
+const MAX_LATER_BURSTS: usize = 5;
 const CHANGED_MEANWHILE: &str = "it, its folder or its other name was changed meanwhile";
 
 /// Runs an undo or a revert. After an error or an interruption, the same request continues it.
@@ -88,6 +91,7 @@ pub async fn run(request: &Request, events: &dyn Fn(Event<'_>)) -> Result<Report
         lock: None,
         tally: Tally::default(),
         named: HashSet::new(),
+        kept: BTreeSet::new(),
         spellings: HashMap::new(),
     };
     let result = Box::pin(run.run()).await;
@@ -113,6 +117,8 @@ struct Run<'a> {
     tally: Tally,
     /// The paths that were reported as having no contents.
     named: HashSet<String>,
+    /// The inodes that are not undone, if later work is in the way of any.
+    kept: BTreeSet<u64>,
     /// The texts of the paths that would otherwise look like other ones.
     spellings: HashMap<String, String>,
 }
@@ -145,10 +151,12 @@ impl Run<'_> {
             ]));
         }
         let mut undo = earlier.filter(|undo| !undo.is_reverting());
-        if undo.as_ref().is_some_and(Undo::is_complete) {
-            return Ok(self.report(&target, undo.as_ref(), Status::AlreadyDone));
-        }
         if let Some(undo) = &mut undo {
+            let (undos, known) = (self.undos.clone(), undo.clone());
+            let is_finished = move |mount: &Mounted| rounds::is_finished(mount, &undos, &known);
+            if self.blocking(is_finished).await? {
+                return Ok(self.report(&target, Some(&*undo), Status::AlreadyDone));
+            }
             self.attach(undo).await?;
             if undo.is_interrupted() {
                 self.resume(undo).await?;
@@ -159,7 +167,10 @@ impl Run<'_> {
         }
         let log = Box::pin(self.open_log(&target)).await?;
         let undoing = Box::pin(self.undo(&log, &target, undo));
-        log.data().while_read(undoing).await
+        let report = log.data().while_read(undoing).await?;
+        drop(log);
+        Box::pin(self.name_later_bursts(&target)).await;
+        Ok(report)
     }
 
     /// Returns the burst, and the latest undo of it.
@@ -208,6 +219,30 @@ impl Run<'_> {
         }
     }
 
+    /// An accident may consist of several bursts. The result of this undo does not depend on the search for them.
+    async fn name_later_bursts(&self, target: &Target) {
+        let bursts = match self.search.later(&self.undos, target, &self.kept).await {
+            Ok(bursts) => bursts,
+            // The path does not exist after the burst.
+            Err(failure) if failure.code == Code::KeyNotInLog => return,
+            Err(failure) => {
+                let what = failure.what;
+                return self.warn(&format!(
+                    "it is not known whether a later burst has changed the kept files: {what}"
+                ));
+            }
+        };
+        for burst in bursts.iter().take(MAX_LATER_BURSTS) {
+            let first = time::show(burst.first).to_second();
+            let arguments = self.search.arguments([burst.before(), burst.last]);
+            self.warn(&advice![
+                "a later burst has changed files that are kept: {burst}, from {first}. If it is a part of the accident, undo it with ",
+                command!["volumes undo", "{arguments}", Archive],
+                ", and then run this command again"
+            ]);
+        }
+    }
+
     async fn open_log(&self, target: &Target) -> Result<Differences, Failure> {
         let [before, last] = target.period();
         let open = async |until| {
@@ -243,9 +278,9 @@ impl Run<'_> {
         target: &Target,
         mut undo: Option<Undo>,
     ) -> Result<Report, Failure> {
-        let changes = Arc::new(self.read_changes(log, target).await?);
-        self.spellings = spellings(log, &self.search.volume, &changes).await?;
         let history = Arc::new(self.history(target, undo.as_ref()).await?);
+        let changes = Arc::new(self.read_changes(log, target, &history).await?);
+        self.spellings = spellings(log, &self.search.volume, &changes).await?;
         if self.request.applies && undo.is_none() {
             undo = Some(self.create(target).await?);
         }
@@ -271,7 +306,7 @@ impl Run<'_> {
                 draft = self.draft(&changes, &history, &staged, round).await?;
             }
             self.show_plan(&draft.plan);
-            self.show_problems(&draft.problems);
+            self.show_problems(&draft);
             self.name_missing(target, &changes, &hidden);
             return Ok(self.report(target, undo.as_ref(), Status::Planned));
         };
@@ -281,7 +316,7 @@ impl Run<'_> {
             draft = self.draft(&changes, &history, &staged, round).await?;
         }
         drop((changes, history, staged));
-        self.show_problems(&draft.problems);
+        self.show_problems(&draft);
         let names = count(&draft.plan);
         let apply = move |mount: &Mounted, undo: &mut Undo| rounds::apply(mount, undo, &draft);
         let results = self.execute(&mut undo, names, apply).await?;
@@ -289,13 +324,23 @@ impl Run<'_> {
         Ok(self.report(target, Some(&undo), Status::Applied))
     }
 
-    async fn read_changes(&self, log: &Differences, target: &Target) -> Result<Changes, Failure> {
+    async fn read_changes(
+        &self,
+        log: &Differences,
+        target: &Target,
+        history: &History,
+    ) -> Result<Changes, Failure> {
         let (volume, typed) = (&self.search.volume, slice::from_ref(&self.request.path));
         let (paths, notes) = Box::pin(bursts::stored_paths(log, volume, typed)).await?;
         for note in &notes {
             self.note(&format!("note: {note}"));
         }
-        let (changes, transient) = Box::pin(archive::read(log, volume, target, &paths)).await?;
+        let read = |until: Ts| Box::pin(archive::read(log, volume, target, &paths, until));
+        let (mut changes, transient) = read(Ts::MAX).await?;
+        for at in history.returned_to() {
+            let (earlier, _) = read(at).await?;
+            changes = changes.rewind(earlier, |inode| history.is_returned_to(inode, at));
+        }
         if transient > 0 {
             let (since, volume) = (target.period()[0], quoted(volume));
             self.warn(&advice![
@@ -611,8 +656,14 @@ impl Run<'_> {
     }
 
     /// The worst come last, where they are seen.
-    fn show_problems(&mut self, problems: &[(Change, Problem)]) {
-        let mut sorted = Vec::from_iter(problems);
+    fn show_problems(&mut self, draft: &Draft) {
+        let mut sorted = Vec::from_iter(&draft.problems);
+        if sorted
+            .iter()
+            .any(|(_, problem)| matches!(problem, Problem::Kept(_)))
+        {
+            self.kept.clone_from(&draft.plan.unfinished);
+        }
         sorted.sort_by_key(|(_, problem)| match problem {
             Problem::Unreadable => 0,
             Problem::Kept(_) => 1,

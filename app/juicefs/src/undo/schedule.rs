@@ -57,6 +57,8 @@ pub(super) fn schedule(planner: &Planner<'_>, round: usize, places: Places) -> P
         stages: Vec::from(stages.map(|(is_parallel, tasks)| Stage { is_parallel, tasks })),
         times: scheduler.times(),
         places,
+        unfinished: planner.unfinished(),
+        changed_later: planner.changed_later(),
     };
     for task in plan.stages.iter().flat_map(|stage| &stage.tasks) {
         if let Work::Move(steps) = &task.work {
@@ -215,6 +217,9 @@ impl<'a> Scheduler<'a> {
         }
         Task {
             keys: all.iter().map(|it| self.at(*it).item.key).collect(),
+            objects: (all.iter().map(|it| self.at(*it)))
+                .map(|it| [it.object.inode, it.stamp.inode])
+                .collect(),
             changes: (all.iter())
                 .filter(|it| !self.planner.is_replaced(**it))
                 .map(|it| self.planner.change(*it))

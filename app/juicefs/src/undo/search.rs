@@ -1,5 +1,7 @@
 //! Finds the burst that a command means, and the earlier undo of it.
 
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
 use std::slice;
 
 use pitr_failure::{Code, Failure, advice, command};
@@ -99,10 +101,15 @@ impl Search<'_> {
             let old = undo.target();
             let has_grown = old.may_continue && new.period[1] > old.period[1];
             let is_similar = is_guessed && old.has_any(&self.paths) && !has_grown;
-            // A reverted undo of a larger folder says nothing about what is wanted now.
+            // A reverted undo of a larger folder or a longer time says nothing about what is wanted now.
             let is_over = undo.is_reverting() && !undo.is_interrupted();
+            let is_asked = (self.asked())
+                .is_none_or(|[since, until]| since <= old.period[0] && old.period[1] <= until);
+            // The undo of a later part, or of a burst within this one, leaves the first losses.
+            let includes_beginning = old.period()[0] < burst.losses[0];
             old.overlaps(new.period)
-                && (!is_over || old.has_any(&self.paths))
+                && includes_beginning
+                && (!is_over || (is_asked && old.has_any(&self.paths)))
                 && (new.inodes.iter().all(|it| old.includes(it))
                     || (is_similar && new.inodes.iter().any(|it| old.includes(it))))
         };
@@ -174,6 +181,26 @@ impl Search<'_> {
             ));
         }
         Ok(choice)
+    }
+
+    /// Returns the bursts after that of `target` that have harmed any of these inodes and are not undone, newest first.
+    pub async fn later(
+        &self,
+        undos: &[Undo],
+        target: &Target,
+        inodes: &BTreeSet<u64>,
+    ) -> Result<Vec<Burst>, Failure> {
+        let last = target.period()[1];
+        if inodes.is_empty() || last >= self.end {
+            return Ok(Vec::new());
+        }
+        let (mut found, _) = self.find([last, self.end]).await?;
+        found.retain(|burst| {
+            let is_undone = (self.earlier(undos, burst)).is_some_and(Undo::is_complete);
+            !burst.is_routine && !is_undone && burst.inodes().iter().any(|it| inodes.contains(it))
+        });
+        found.sort_by_key(|burst| Reverse(burst.first));
+        Ok(found)
     }
 
     /// Returns the bursts of a period, and the part of it that the archive has.

@@ -9,6 +9,7 @@ use pitr_volume::keys::Kind;
 
 use super::changes::Changes;
 use super::executor::set_attributes;
+use super::links::Links;
 use super::mounted::{Handle, Mounted};
 use super::plan::{Extended, Place, Problem, STAGED, Stamp, staged_name};
 use super::planner::{Need, Staged};
@@ -62,7 +63,10 @@ pub(super) fn complete(
     let open: Vec<_> = (needs.iter())
         .filter(|need| !staged.contains_key(&key_of(need)))
         .collect();
-    let results = mount.in_parallel(&open, |need| stage(mount, &dir, changes, need))?;
+    let sources: Vec<_> = open.iter().filter_map(|need| need.link.as_ref()).collect();
+    let results = Links::around(mount, &sources, || {
+        mount.in_parallel(&open, |need| stage(mount, &dir, changes, need))
+    })?;
     let mut without_attributes = 0;
     for (need, result) in open.into_iter().zip(results) {
         without_attributes += u64::from(matches!(result, Ok((_, false))));

@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 use std::time::{Duration, SystemTime};
 
+use pitr_format::Ts;
 use pitr_volume::keys::Kind;
 use pitr_volume::path::VolumePath;
 use rustix::fs::{AtFlags, CWD, Timespec, Timestamps};
@@ -49,6 +50,10 @@ struct World {
     lost: Vec<&'static str>,
     /// Folders whose deletion after the burst has reached the archive.
     deleted_later: Vec<u64>,
+    /// The states that [`World::mark`] has recorded. The position of each is its point in time.
+    marks: Vec<Snapshot>,
+    /// The points in time of `before` and `after`, if they are among those.
+    period: [u64; 2],
 }
 
 impl World {
@@ -63,6 +68,8 @@ impl World {
             after: Snapshot::new(),
             lost: Vec::new(),
             deleted_later: Vec::new(),
+            marks: Vec::new(),
+            period: [0; 2],
         };
         fs::create_dir(world.root()).unwrap();
         fs::create_dir(world.dir.path().join("trash")).unwrap();
@@ -206,11 +213,15 @@ impl World {
 
     /// The archive ends with the burst.
     fn changes(&self) -> Changes {
+        self.changes_until(&self.after)
+    }
+
+    fn changes_until(&self, end: &Snapshot) -> Changes {
         let (mut objects, mut folders) = (Vec::new(), BTreeMap::new());
         let mut all = self.before.clone();
-        all.extend(self.after.clone());
+        all.extend(end.clone());
         for (inode, Inode { kind, .. }) in all {
-            let [old, new] = [&self.before, &self.after].map(|it| it.get(&inode));
+            let [old, new] = [&self.before, end].map(|it| it.get(&inode));
             let [before, after] = [old, new].map(|it| it.map(|it| it.version.clone()));
             if kind == Kind::Folder {
                 let names = before.iter().chain(&after).map(|it| &it.names[0]);
@@ -240,16 +251,20 @@ impl World {
 
     /// What the command does with `--yes`, as a new process that is killed after so many changes.
     fn try_undo(&self, allowance: u64) -> io::Result<Problems> {
-        let (mount, changes, path) = (self.mount(allowance), self.changes(), VolumePath::default());
+        let (mount, path) = (self.mount(allowance), VolumePath::default());
+        let mut changes = self.changes();
         let mut undos = Undo::list(&mount, &path)?;
         let target = Target {
             inodes: changes.objects.iter().map(|it| it.inode).collect(),
+            period: self.period,
             ..Target::default()
         };
-        let mut undo = match undos
-            .pop_if(|undo| !undo.is_reverting() && undo.target().inodes == target.inodes)
-        {
-            Some(undo) => undo,
+        let same = undos.iter().rposition(|undo| {
+            let old = undo.target();
+            !undo.is_reverting() && old.inodes == target.inodes && old.period == target.period
+        });
+        let mut undo = match same {
+            Some(position) => undos.remove(position),
             None => {
                 let home = journal::create_home(&mount, &path)?.unwrap();
                 Undo::create(&mount, home, 1, target.clone())?
@@ -261,6 +276,11 @@ impl World {
         }
         undos.push(undo.clone());
         let history = rounds::history(&mount, &undos, Some(undo.number), &target)?;
+        for at in history.returned_to() {
+            let end = Ts::new(self.period[1]).min(at).get();
+            let earlier = self.changes_until(&self.marks[end as usize]);
+            changes = changes.rewind(earlier, |inode| history.is_returned_to(inode, at));
+        }
         let (mut staged, round) = (Staged::new(), undo.rounds.len() + 1);
         let mut draft = rounds::draft(&mount, &changes, &history, &staged, round)?;
         while !draft.needs.is_empty() {
@@ -285,6 +305,50 @@ impl World {
 
     fn undo(&self) -> Problems {
         self.try_undo(u64::MAX).unwrap()
+    }
+
+    /// Records the present state for [`World::undo_period`].
+    fn mark(&mut self) {
+        self.marks.push(self.snapshot());
+    }
+
+    /// Runs the commands, and marks the state after each list of them.
+    fn marked(lists: [&str; 3]) -> Self {
+        let mut world = World::new(0);
+        for commands in lists {
+            world.run(commands);
+            world.mark();
+        }
+        world
+    }
+
+    /// Undoes the burst between two marks. The archive ends at the last mark.
+    fn undo_period(&mut self, period: [u64; 2]) -> Problems {
+        [self.before, self.after] = period.map(|at| self.marks[at as usize].clone());
+        let latest = self.marks.last().unwrap();
+        let inodes = self.marks.iter().flat_map(|mark| mark.keys().copied());
+        self.deleted_later = inodes.filter(|it| !latest.contains_key(it)).collect();
+        self.period = period;
+        self.undo()
+    }
+
+    /// Edits a file so that only its change time shows it. That becomes later than the change time of `earlier`.
+    fn edit_secretly(&self, path: &str, earlier: &str) -> String {
+        let changed = |path: &str| {
+            let found = self.local(path).metadata().unwrap();
+            (found.ctime(), found.ctime_nsec())
+        };
+        let earlier = changed(earlier);
+        let modified = self.local(path).metadata().unwrap().modified().unwrap();
+        let edited = self.text(path).to_uppercase();
+        fs::write(self.local(path), &edited).unwrap();
+        let file = File::open(self.local(path)).unwrap();
+        file.set_modified(modified).unwrap();
+        // The clock of the file system may advance only every few milliseconds.
+        while changed(path) <= earlier {
+            file.set_modified(modified).unwrap();
+        }
+        edited
     }
 
     fn copy(&self, changes: &Changes, items: &[usize], dir: &Path, staged: &mut Staged) {
@@ -323,7 +387,9 @@ impl World {
     /// Returns the paths that were not reverted.
     fn try_revert(&self, allowance: u64) -> io::Result<Vec<String>> {
         let (mount, mut paths) = (self.mount(allowance), Vec::new());
-        if let Some(mut undo) = Undo::list(&mount, &VolumePath::default())?.pop() {
+        let mut undos = Undo::list(&mount, &VolumePath::default())?;
+        undos.retain(|undo| undo.target().period == self.period);
+        if let Some(mut undo) = undos.pop() {
             mount.attach(&undo.dir)?;
             for round in rounds::to_revert(&undo) {
                 let plan = rounds::inverse(&undo, &round)?;
@@ -620,6 +686,87 @@ fn two_bursts_of_the_same_files_are_undone_from_the_newest() {
     world.assert_is(&world.before, "both undone");
 }
 
+/// Each has a state, and two bursts that harm the same files.
+const SUCCESSIVE: [[&str; 3]; 5] = [
+    [
+        "write a; ln a b; ln a c; write d",
+        "write a; mv a a.locked; write d",
+        "write b; mv b b.locked",
+    ],
+    [
+        "write a; write b",
+        "mv a x; chmod x 700; chmod b 700",
+        "mv x y; chmod y 750; write b",
+    ],
+    [
+        "mkdir a; write a/f; write a/g",
+        "mv a b; chmod b 700; rm b/f; write b/g",
+        "rm b",
+    ],
+    ["write f", "mkdir new; write new/note; mv f new/f", "rm new"],
+    ["write a; ln a b; ln a c", "rm a; chmod b 700", "rm b; rm c"],
+];
+
+#[test]
+fn a_later_burst_is_undone_and_then_the_one_before_it_or_around_it() {
+    for lists in SUCCESSIVE {
+        for older in [[0, 1], [0, 2]] {
+            let (mut world, what) = (World::marked(lists), format!("{lists:?} {older:?}"));
+            for period in [[1, 2], older] {
+                assert_eq!(world.undo_period(period), Problems::new(), "{what}");
+                world.assert_is(&world.before, &what);
+            }
+            for (period, mark) in [(older, 1), ([1, 2], 2)] {
+                world.period = period;
+                assert_eq!(world.revert(), [""; 0], "{what}");
+                world.assert_is(&world.marks[mark], &what);
+            }
+        }
+    }
+}
+
+#[test]
+fn an_undo_keeps_what_a_later_burst_changed_and_continues_when_that_is_undone() {
+    let mut world = World::marked(SUCCESSIVE[0]);
+    let problems = world.undo_period([0, 1]);
+    let paths = Vec::from_iter(problems.keys().map(String::as_str));
+    assert_eq!(paths, ["/a.locked", "/b", "/c"]);
+    assert_eq!(world.undo_period([1, 2]), Problems::new());
+    assert_eq!(world.undo_period([0, 1]), Problems::new());
+    world.assert_is(&world.before, "all names are one file again");
+}
+
+#[test]
+fn an_edit_between_two_undos_is_kept() {
+    for older in [[0, 1], [0, 2]] {
+        let mut world = World::marked(["write f", "write f", "write f"]);
+        world.undo_period([1, 2]);
+        let edited = world.edit_secretly("f", &format!("{UNDO_FOLDER}/1/1.done"));
+        assert_eq!(world.undo_period(older), kept(&[("/f", CHANGED)]));
+        assert_eq!(world.text("f"), edited);
+    }
+}
+
+#[test]
+fn a_file_that_lost_a_hard_link_and_was_edited_secretly_keeps_its_name_and_mode() {
+    let world = World::with("write a; ln a b", "rm a; mv b c; chmod c 700");
+    let lost = World::with("write a; ln a b", "rm a; chmod b 700");
+    for (world, name) in [(world, "c"), (lost, "b")] {
+        let edited = world.edit_secretly(name, name);
+        // The link that the first undo restores must not hide the edit from the second.
+        for _ in 0..2 {
+            let problems = world.undo();
+            assert!(
+                problems.values().any(|it| *it == Problem::Kept(CHANGED)),
+                "{name}"
+            );
+            assert_eq!(world.text(name), edited);
+            assert_eq!(world.local(name).metadata().unwrap().mode() & 0o777, 0o700);
+            assert_eq!(world.revert(), [""; 0]);
+        }
+    }
+}
+
 #[test]
 fn a_symbolic_link_in_the_place_of_a_folder_is_not_followed() {
     let mut world = World::with(
@@ -680,19 +827,7 @@ fn an_edit_after_a_revert_is_kept_even_with_the_same_length_and_modification_tim
     let world = World::with("write f", "write f");
     world.undo();
     world.revert();
-    let changed = |path: &str| {
-        let found = world.local(path).metadata().unwrap();
-        (found.ctime(), found.ctime_nsec())
-    };
-    let modified = world.local("f").metadata().unwrap().modified().unwrap();
-    let edited = world.text("f").to_uppercase();
-    fs::write(world.local("f"), &edited).unwrap();
-    let file = File::open(world.local("f")).unwrap();
-    file.set_modified(modified).unwrap();
-    // The clock of the file system may advance only every few milliseconds.
-    while changed("f") <= changed(&format!("{UNDO_FOLDER}/1/1.reverted")) {
-        file.set_modified(modified).unwrap();
-    }
+    let edited = world.edit_secretly("f", &format!("{UNDO_FOLDER}/1/1.reverted"));
     assert_eq!(world.undo(), kept(&[("/f", CHANGED)]));
     assert_eq!(world.text("f"), edited);
 }
