@@ -1,10 +1,13 @@
 //! The course of one command.
 
+mod locking;
+mod preparation;
+mod presentation;
+mod selection;
+
 use std::collections::{BTreeSet, HashMap, HashSet};
-use std::ffi::OsStr;
 use std::fs::File;
 use std::io;
-use std::os::unix::ffi::OsStrExt as _;
 use std::path::PathBuf;
 use std::slice;
 use std::sync::Arc;
@@ -20,28 +23,24 @@ use pitr_operations::past::Access;
 use pitr_timeline::{KeySelection, LogSource, Warning, When};
 use pitr_volume::path::VolumePath;
 
+use self::presentation::spellings;
 use super::changes::Changes;
-use super::contents::Copies;
 use super::discovery::{self, Found};
 use super::executor::Outcome;
-use super::journal::{self, Target, Undo};
-use super::mounted::{Handle, Mounted};
-use super::plan::{Change, Plan, Problem};
-use super::planner::{History, Need, Staged};
+use super::journal::{Target, Undo};
+use super::mounted::Mounted;
+use super::plan::{Plan, Problem};
+use super::planner::{History, Staged};
 use super::rounds::{self, Draft, Results};
 use super::search::{self, Search};
-use super::{Event, Report, Request, Status, Tally, UNDO_FOLDER, archive, cannot_write, staging};
-use crate::bursts::{self, Choice};
+use super::{Event, Report, Request, Status, Tally, archive, cannot_write, staging};
+use crate::bursts;
 use crate::contents::check::State;
 use crate::diff::Differences;
-use crate::model::tree::Tree;
 use crate::model::volumes;
 use crate::search::Archived;
 
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
-/// The later bursts that are named.
-const MAX_LATER_BURSTS: usize = 5;
-const CHANGED_MEANWHILE: &str = "it, its folder or its other name was changed meanwhile";
 
 /// Runs an undo or a revert. After an error or an interruption, the same request continues it.
 pub async fn run(request: &Request, events: &dyn Fn(Event<'_>)) -> Result<Report, Failure> {
@@ -171,76 +170,6 @@ impl Run<'_> {
         drop(log);
         Box::pin(self.name_later_bursts(&target)).await;
         Ok(report)
-    }
-
-    /// Returns the burst, and the latest undo of it.
-    async fn select(&self) -> Result<(Target, Option<Undo>), Failure> {
-        let (search, undos) = (&self.search, &self.undos);
-        let earlier = match search.obvious(undos) {
-            Some(undo) => undo,
-            None => match search.choose().await {
-                Ok(choice) => {
-                    self.explain(&choice);
-                    match search.earlier(undos, &choice.burst) {
-                        Some(undo) => undo,
-                        None => return Ok((search.target(&choice.burst), None)),
-                    }
-                }
-                Err(failure) if failure.code == Code::KeyNotInLog => {
-                    search.candidates(undos).first().copied().ok_or(failure)?
-                }
-                Err(failure) => return Err(failure),
-            },
-        };
-        Ok((earlier.target().clone(), Some(earlier.clone())))
-    }
-
-    fn explain(&self, choice: &Choice) {
-        let Choice { burst, reason, .. } = choice;
-        let first = time::show(burst.first).to_second();
-        self.note(&format!("the burst of {first} was chosen because {reason}"));
-        for other in &choice.alternatives {
-            let first = time::show(other.first).to_second();
-            let arguments = self.search.arguments([other.before(), other.last]);
-            self.note(&advice![
-                "another burst, which is not undone: {other}, from {first}: ",
-                command!["volumes undo", "{arguments}", Archive]
-            ]);
-        }
-        for warning in &choice.warnings {
-            self.warn(warning);
-        }
-        for part in burst.divisions.iter().flatten() {
-            let (counts, arguments) = (part.counts, self.search.arguments(part.period));
-            self.note(&advice![
-                "to undo only a part ({counts}): ",
-                command!["volumes undo", "{arguments}", Archive]
-            ]);
-        }
-    }
-
-    /// An accident may consist of several bursts. The result of this undo does not depend on the search for them.
-    async fn name_later_bursts(&self, target: &Target) {
-        let bursts = match self.search.later(&self.undos, target, &self.kept).await {
-            Ok(bursts) => bursts,
-            // The path does not exist after the burst.
-            Err(failure) if failure.code == Code::KeyNotInLog => return,
-            Err(failure) => {
-                let what = failure.what;
-                return self.warn(&format!(
-                    "it is not known whether a later burst has changed the kept files: {what}"
-                ));
-            }
-        };
-        for burst in bursts.iter().take(MAX_LATER_BURSTS) {
-            let first = time::show(burst.first).to_second();
-            let arguments = self.search.arguments([burst.before(), burst.last]);
-            self.warn(&advice![
-                "a later burst has changed files that are kept: {burst}, from {first}. If it is a part of the accident, undo it with ",
-                command!["volumes undo", "{arguments}", Archive],
-                ", and then run this command again"
-            ]);
-        }
     }
 
     async fn open_log(&self, target: &Target) -> Result<Differences, Failure> {
@@ -384,103 +313,6 @@ impl Run<'_> {
         Ok(draft)
     }
 
-    fn spell(&self, change: &mut Change) {
-        for path in change.from.iter_mut().chain([&mut change.path]) {
-            if let Some(text) = self.spellings.get(path.as_str()) {
-                path.clone_from(text);
-            }
-        }
-    }
-
-    fn missing_change(&self, changes: &Changes, item: usize) -> Change {
-        let item = &changes.items[item];
-        let before = changes.object(item).before.as_ref();
-        let mut change = item.change(before.map_or(0, |version| version.stamp.length));
-        self.spell(&mut change);
-        change
-    }
-
-    /// `None` if nothing is copied.
-    async fn check<'c>(
-        &'c self,
-        log: &'c Differences,
-        changes: &Changes,
-        items: Vec<usize>,
-    ) -> Result<Option<Copies<'c>>, Failure> {
-        if items.is_empty() {
-            return Ok(None);
-        }
-        let volume = &self.search.volume;
-        let checking = Copies::check(self.request, log, volume, changes, items, self.events);
-        Box::pin(checking).await.map(Some)
-    }
-
-    /// Reports contents that are not in the bucket, without counting them.
-    fn name_missing(&self, target: &Target, changes: &Changes, items: &[(usize, State)]) {
-        for (item, state) in items {
-            let change = self.missing_change(changes, *item);
-            (self.events)(Event::Change(&change, Some(&Problem::Contents(*state))));
-        }
-        if items.iter().any(|(_, state)| *state == State::Hidden) {
-            let (path, volume) = (
-                quoted(&self.request.path.to_string()),
-                quoted(&self.search.volume),
-            );
-            let at = target.period()[0];
-            self.note(&advice![
-                "the bucket retains the `hidden` contents. `--yes` undeletes them for the time of the copy, like ",
-                command!["volumes undelete", "{path} --volume {volume} --at {at}", Archive]
-            ]);
-        }
-    }
-
-    /// Returns `staged` with each of `needs`.
-    async fn stage(
-        &mut self,
-        log: &Differences,
-        undo: &Undo,
-        changes: &Arc<Changes>,
-        needs: Vec<Need>,
-        mut staged: Staged,
-    ) -> Result<Staged, Failure> {
-        let (shared, wanted) = (changes.clone(), needs.clone());
-        let (dir, items) = self
-            .blocking(move |mount| {
-                let dir = staging::folder(mount)?;
-                let items = staging::missing_copies(&dir, &shared, &wanted)?;
-                Ok((dir, items))
-            })
-            .await?;
-        let (mut copied, mut unusable) = (Tally::default(), Vec::new());
-        if let Some(copies) = self.check(log, changes, items).await? {
-            unusable = copies.unusable();
-            self.name_missing(undo.target(), changes, &unusable);
-            let to = (&*dir, undo.identity.reader.as_str());
-            let copying = copies.copy(
-                self.request,
-                changes,
-                to,
-                &mut staged,
-                &mut copied,
-                self.events,
-            );
-            Box::pin(copying).await?;
-        }
-        let paths: Vec<_> = (unusable.iter())
-            .map(|it| self.missing_change(changes, it.0).path)
-            .collect();
-        self.named.extend(paths);
-        let shared = changes.clone();
-        let (staged, without_attributes) = self
-            .blocking(move |mount| {
-                let without_attributes = staging::complete(mount, &shared, &needs, &mut staged)?;
-                Ok((staged, without_attributes))
-            })
-            .await?;
-        self.tally.without_attributes += copied.without_attributes + without_attributes;
-        Ok(staged)
-    }
-
     async fn resume(&mut self, undo: &mut Undo) -> Result<(), Failure> {
         let known = undo.clone();
         let plan = self
@@ -541,66 +373,6 @@ impl Run<'_> {
         Ok(self.report(&target, Some(&undo), status))
     }
 
-    async fn list(&self) -> Result<Vec<Undo>, Failure> {
-        let path = self.path.clone();
-        self.blocking(move |mount| Undo::list(mount, &path)).await
-    }
-
-    /// Also fails if another run has changed the records since they were read.
-    async fn lock(&mut self, home: Arc<Handle>) -> Result<(), Failure> {
-        let place = self.local(&home);
-        self.lock = self
-            .blocking(move |_| journal::lock(&home))
-            .await?
-            .map(Arc::new);
-        let records = |undos: &[Undo]| -> Vec<_> {
-            let records = undos.iter().map(|undo| (undo.number, undo.rounds.clone()));
-            records.collect()
-        };
-        if self.lock.is_none() || records(&self.list().await?) != records(&self.undos) {
-            return Err(Failure::of_path(
-                Code::UndoRunning,
-                &place,
-                "another undo is running",
-            ));
-        }
-        Ok(())
-    }
-
-    async fn attach(&mut self, undo: &Undo) -> Result<(), Failure> {
-        if self.request.applies {
-            self.lock(undo.home.clone()).await?;
-        }
-        let dir = undo.dir.clone();
-        self.blocking(move |mount| mount.attach(&dir)).await
-    }
-
-    async fn create(&mut self, target: &Target) -> Result<Undo, Failure> {
-        let path = self.path.clone();
-        let Some(home) = self
-            .blocking(move |mount| journal::create_home(mount, &path))
-            .await?
-        else {
-            let what = format!(
-                "this user cannot create {UNDO_FOLDER} in {} or above it",
-                self.path
-            );
-            return Err(Failure::of_path(Code::CannotWriteFile, &self.dir, what)
-                .effect("nothing was changed")
-                .action("specify a folder that you can write, or run the command as its owner or as root"));
-        };
-        self.lock(home.clone()).await?;
-        let (number, target) = (
-            self.undos.last().map_or(0, |it| it.number) + 1,
-            target.clone(),
-        );
-        self.blocking(move |mount| {
-            let undo = Undo::create(mount, home, number, target)?;
-            mount.attach(&undo.dir).map(|()| undo)
-        })
-        .await
-    }
-
     /// Reports the progress of a plan with so many names.
     async fn execute(
         &self,
@@ -639,104 +411,8 @@ impl Run<'_> {
         let result = working.await.map_err(Failure::internal)?;
         result.map_err(|error| cannot_write(&self.path, &error))
     }
-
-    fn show(&mut self, change: &Change, problem: Option<&Problem>) {
-        self.tally.add(change, problem);
-        if !(matches!(problem, Some(Problem::Contents(_))) && self.named.contains(&change.path)) {
-            (self.events)(Event::Change(change, problem));
-        }
-    }
-
-    fn show_plan(&mut self, plan: &Plan) {
-        let mut changes: Vec<_> = plan.tasks().flat_map(|task| &task.changes).collect();
-        changes.sort_by(|a, b| a.path.cmp(&b.path));
-        for change in changes {
-            self.show(change, None);
-        }
-    }
-
-    /// The worst come last, where they are seen.
-    fn show_problems(&mut self, draft: &Draft) {
-        let mut sorted = Vec::from_iter(&draft.problems);
-        if sorted
-            .iter()
-            .any(|(_, problem)| matches!(problem, Problem::Kept(_)))
-        {
-            self.kept.clone_from(&draft.plan.unfinished);
-        }
-        sorted.sort_by_key(|(_, problem)| match problem {
-            Problem::Unreadable => 0,
-            Problem::Kept(_) => 1,
-            Problem::Contents(_) | Problem::Failed(_) => 2,
-        });
-        for (change, problem) in sorted {
-            self.show(change, Some(problem));
-        }
-    }
-
-    fn show_results(&mut self, mut results: Results) {
-        results.sort_by(|a, b| {
-            (a.1 != Outcome::Done, &a.0.path).cmp(&(b.1 != Outcome::Done, &b.0.path))
-        });
-        for (change, outcome) in results {
-            let problem = match outcome {
-                Outcome::Done => None,
-                Outcome::Kept => Some(Problem::Kept(CHANGED_MEANWHILE)),
-                Outcome::Failed(error) => Some(Problem::Failed(error)),
-            };
-            self.show(&change, problem.as_ref());
-        }
-    }
-
-    fn note(&self, text: &str) {
-        (self.events)(Event::Note(text));
-    }
-
-    fn warn(&self, text: &str) {
-        (self.events)(Event::Warning(text));
-    }
-
-    fn local(&self, folder: &Handle) -> PathBuf {
-        (folder.path.names().into_iter())
-            .skip(self.mount.root.path.names().len())
-            .fold(self.dir.clone(), |path, name| {
-                path.join(OsStr::from_bytes(name))
-            })
-    }
-
-    fn report(&self, target: &Target, undo: Option<&Undo>, status: Status) -> Report {
-        Report {
-            volume: self.search.volume.clone(),
-            period: target.period(),
-            arguments: self.search.arguments(target.period()),
-            mount: self.dir.clone(),
-            folder: undo.map(|undo| self.local(&undo.dir)),
-            status,
-            tally: self.tally.clone(),
-        }
-    }
 }
 
 fn count(plan: &Plan) -> u64 {
     plan.tasks().map(|task| task.changes.len() as u64).sum()
-}
-
-/// See [`Run::spellings`].
-async fn spellings(
-    log: &Differences,
-    volume: &str,
-    changes: &Changes,
-) -> Result<HashMap<String, String>, Failure> {
-    let [from, to] = log.moments();
-    let mut speller = Tree::new(log.data(), volume, from).speller(to);
-    let mut texts = HashMap::new();
-    for object in &changes.objects {
-        for name in object.names().into_iter().flatten() {
-            let (plain, text) = (name.path.to_string(), speller.text(&name.path).await?);
-            if plain != text {
-                texts.insert(plain, text);
-            }
-        }
-    }
-    Ok(texts)
 }

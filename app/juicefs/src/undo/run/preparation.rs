@@ -1,0 +1,112 @@
+//! Checks the contents that a plan needs, and stages what it restores.
+
+use std::sync::Arc;
+
+use pitr_failure::{Failure, advice, command};
+use pitr_foundation::storage::quoted;
+
+use super::Run;
+use crate::contents::check::State;
+use crate::diff::Differences;
+use crate::undo::changes::Changes;
+use crate::undo::contents::Copies;
+use crate::undo::journal::{Target, Undo};
+use crate::undo::plan::{Change, Problem};
+use crate::undo::planner::{Need, Staged};
+use crate::undo::{Event, Tally, staging};
+
+impl Run<'_> {
+    fn missing_change(&self, changes: &Changes, item: usize) -> Change {
+        let item = &changes.items[item];
+        let before = changes.object(item).before.as_ref();
+        let mut change = item.change(before.map_or(0, |version| version.stamp.length));
+        self.spell(&mut change);
+        change
+    }
+
+    /// `None` if nothing is copied.
+    pub(super) async fn check<'c>(
+        &'c self,
+        log: &'c Differences,
+        changes: &Changes,
+        items: Vec<usize>,
+    ) -> Result<Option<Copies<'c>>, Failure> {
+        if items.is_empty() {
+            return Ok(None);
+        }
+        let volume = &self.search.volume;
+        let checking = Copies::check(self.request, log, volume, changes, items, self.events);
+        Box::pin(checking).await.map(Some)
+    }
+
+    /// Reports contents that are not in the bucket, without counting them.
+    pub(super) fn name_missing(
+        &self,
+        target: &Target,
+        changes: &Changes,
+        items: &[(usize, State)],
+    ) {
+        for (item, state) in items {
+            let change = self.missing_change(changes, *item);
+            (self.events)(Event::Change(&change, Some(&Problem::Contents(*state))));
+        }
+        if items.iter().any(|(_, state)| *state == State::Hidden) {
+            let (path, volume) = (
+                quoted(&self.request.path.to_string()),
+                quoted(&self.search.volume),
+            );
+            let at = target.period()[0];
+            self.note(&advice![
+                "the bucket retains the `hidden` contents. `--yes` undeletes them for the time of the copy, like ",
+                command!["volumes undelete", "{path} --volume {volume} --at {at}", Archive]
+            ]);
+        }
+    }
+
+    /// Returns `staged` with each of `needs`.
+    pub(super) async fn stage(
+        &mut self,
+        log: &Differences,
+        undo: &Undo,
+        changes: &Arc<Changes>,
+        needs: Vec<Need>,
+        mut staged: Staged,
+    ) -> Result<Staged, Failure> {
+        let (shared, wanted) = (changes.clone(), needs.clone());
+        let (dir, items) = self
+            .blocking(move |mount| {
+                let dir = staging::folder(mount)?;
+                let items = staging::missing_copies(&dir, &shared, &wanted)?;
+                Ok((dir, items))
+            })
+            .await?;
+        let (mut copied, mut unusable) = (Tally::default(), Vec::new());
+        if let Some(copies) = self.check(log, changes, items).await? {
+            unusable = copies.unusable();
+            self.name_missing(undo.target(), changes, &unusable);
+            let to = (&*dir, undo.identity.reader.as_str());
+            let copying = copies.copy(
+                self.request,
+                changes,
+                to,
+                &mut staged,
+                &mut copied,
+                self.events,
+            );
+            Box::pin(copying).await?;
+        }
+        let paths: Vec<_> = (unusable.iter())
+            .map(|it| self.missing_change(changes, it.0).path)
+            .collect();
+        self.named.extend(paths);
+        let shared = changes.clone();
+        let (staged, without_attributes) = self
+            .blocking(move |mount| {
+                let without_attributes = staging::complete(mount, &shared, &needs, &mut staged)?;
+                Ok((staged, without_attributes))
+            })
+            .await?;
+        self.tally.without_attributes += copied.without_attributes + without_attributes;
+        Ok(staged)
+    }
+}
