@@ -79,6 +79,11 @@ impl Archived {
         self.starts.first().copied().unwrap_or(self.end)
     }
 
+    /// Whether the archive has or once had changes before the start of a search. The start of a new archive hides none.
+    pub(crate) fn has_history_before(&self, searched: Ts) -> bool {
+        searched > self.first() || !self.source.timeline.info().truncate_safepoint.is_zero()
+    }
+
     /// Opens the log from `from` to the end. If that has a gap, it begins after the last one.
     pub async fn open_since(&self, from: Ts, options: &Options) -> Result<Differences, Failure> {
         let open = async |from| {

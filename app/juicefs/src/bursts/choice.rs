@@ -93,8 +93,7 @@ pub async fn choose_matching(
             (Err(failure), _) => return Err(failure),
         };
         // In a new archive, every burst is close to the start.
-        let has_lost_history =
-            can_widen || searched > first || !source.timeline.info().truncate_safepoint.is_zero();
+        let has_lost_history = archived.has_history_before(searched);
         let Some(mut choice) = Choice::among(found, [searched, end], has_lost_history) else {
             if can_widen {
                 from = first;

@@ -13,6 +13,7 @@
 //! | `executor` | makes the steps |
 //! | `journal`, `rounds` | record them, and resume or revert them |
 //! | `run` | the order of all that |
+//! | `preview` | the part of it that needs no mount |
 
 mod archive;
 mod changes;
@@ -24,6 +25,7 @@ mod live;
 mod mounted;
 mod plan;
 mod planner;
+mod preview;
 mod rounds;
 mod run;
 mod schedule;
@@ -43,6 +45,7 @@ use pitr_timeline::LogSource;
 use pitr_volume::path::VolumePath;
 
 pub use self::plan::{Action, Change, Problem};
+pub use self::preview::{AffectedFile, FileState, Preview, preview};
 pub use self::run::run;
 use crate::contents::check::BucketOptions;
 

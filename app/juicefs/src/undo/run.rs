@@ -16,7 +16,7 @@ use pitr_foundation::juicefs::range_of;
 use pitr_foundation::storage::quoted;
 use pitr_foundation::time::{self, Point};
 use pitr_operations::past::Access;
-use pitr_timeline::{KeySelection, LogSource, Warning, When};
+use pitr_timeline::{KeySelection, LogSource, When};
 use pitr_volume::path::VolumePath;
 
 use super::changes::Changes;
@@ -209,29 +209,9 @@ impl Run<'_> {
     }
 
     async fn open_log(&self, target: &Target) -> Result<Differences, Failure> {
-        let [before, last] = target.period();
-        let open = async |until| {
-            let source = LogSource {
-                when: When::at(until),
-                ..self.search.source.clone()
-            };
-            Differences::open(source, &Point::Tso(before), self.request.options.clone()).await
-        };
-        let log = match open(self.search.end.max(last)).await {
-            Ok(log) => log,
-            Err(later) => {
-                let log = open(last).await?;
-                self.warn(&format!(
-                    "the archive cannot be read to its end, so later work is found only through the mount: {}",
-                    later.what
-                ));
-                log
-            }
-        };
-        for warning in log.warnings() {
-            if !matches!(warning, Warning::Rounded(_)) {
-                self.warn(&warning.to_string());
-            }
+        let (log, warnings) = self.search.open_log(target).await?;
+        for warning in &warnings {
+            self.warn(warning);
         }
         Ok(log)
     }

@@ -6,11 +6,12 @@ use pitr_failure::{Code, Failure, advice, command};
 use pitr_format::Ts;
 use pitr_foundation::storage::quoted;
 use pitr_foundation::time::{self, Point};
-use pitr_timeline::{LogSource, When};
+use pitr_timeline::{LogSource, Warning, When};
 
 use super::Request;
 use super::journal::{Target, Undo};
 use crate::bursts::{self, Burst, Choice};
+use crate::diff::Differences;
 use crate::search::Archived;
 
 /// What is read before and after the times of a pasted command. Which changes belong to a burst depends on those around it.
@@ -27,6 +28,16 @@ pub(super) struct Search<'a> {
     pub interval: Option<[Ts; 2]>,
     /// See [`Target::paths`].
     pub paths: Vec<String>,
+}
+
+/// What the archive has of a period.
+#[derive(Clone, Copy)]
+struct Searched {
+    period: [Ts; 2],
+    /// The search began later than it should, because of a gap or a truncation.
+    has_lost_history: bool,
+    /// It has skipped a restorable period before a gap.
+    is_after_gap: bool,
 }
 
 /// Resolves `--since` and `--until`.
@@ -165,19 +176,19 @@ impl Search<'_> {
             (burst.was_in_progress, burst.may_continue) = (false, false);
         }
         let mut choice = exactly(found.clone(), period, searched)
-            .or_else(|| Choice::among(found, searched, false))
+            .or_else(|| Choice::among(found, searched.period, searched.has_lost_history))
             .ok_or_else(|| self.nothing_found())?;
-        if searched[0] > since && !since.is_zero() {
+        if searched.is_after_gap || (searched.period[0] > since && !since.is_zero()) {
             choice.warnings.push(format!(
                 "only the time since {} was searched, because the archive lacks the changes before it",
-                time::line(searched[0])
+                time::line(searched.period[0])
             ));
         }
         Ok(choice)
     }
 
     /// Returns the bursts of a period, and the part of it that the archive has.
-    async fn find(&self, [since, until]: [Ts; 2]) -> Result<(Vec<Burst>, [Ts; 2]), Failure> {
+    async fn find(&self, [since, until]: [Ts; 2]) -> Result<(Vec<Burst>, Searched), Failure> {
         let source = LogSource {
             when: When::at(until),
             ..self.source.clone()
@@ -190,7 +201,42 @@ impl Search<'_> {
             let (paths, _) = bursts::stored_paths(&log, &self.volume, typed).await?;
             bursts::find(&log, &self.volume, &paths).await
         };
-        Ok((log.data().while_read(searching).await?, log.moments()))
+        let period = log.moments();
+        let searched = Searched {
+            period,
+            has_lost_history: period[0] > since && archived.has_history_before(period[0]),
+            is_after_gap: period[0] > from,
+        };
+        Ok((log.data().while_read(searching).await?, searched))
+    }
+
+    /// Opens the log from before a burst to the end of the archive, or else to the end of the burst. Also returns warnings for the user.
+    pub async fn open_log(&self, target: &Target) -> Result<(Differences, Vec<String>), Failure> {
+        let [before, last] = target.period();
+        let open = async |until| {
+            let source = LogSource {
+                when: When::at(until),
+                ..self.source.clone()
+            };
+            Differences::open(source, &Point::Tso(before), self.request.options.clone()).await
+        };
+        let mut warnings = Vec::new();
+        let log = match open(self.end.max(last)).await {
+            Ok(log) => log,
+            Err(later) => {
+                warnings.push(format!(
+                    "the archive cannot be read to its end, so later work is found only through the mount: {}",
+                    later.what
+                ));
+                open(last).await?
+            }
+        };
+        for warning in log.warnings() {
+            if !matches!(warning, Warning::Rounded(_)) {
+                warnings.push(warning.to_string());
+            }
+        }
+        Ok((log, warnings))
     }
 
     fn nothing_found(&self) -> Failure {
@@ -214,13 +260,13 @@ impl Search<'_> {
 }
 
 /// Chooses the burst that has exactly this period. The others in that time are its alternatives.
-fn exactly(mut found: Vec<Burst>, period: [Ts; 2], searched: [Ts; 2]) -> Option<Choice> {
+fn exactly(mut found: Vec<Burst>, period: [Ts; 2], searched: Searched) -> Option<Choice> {
     let position = (found.iter()).position(|it| [it.before(), it.last] == period)?;
     let burst = found.remove(position);
     found.retain(|other| other.first <= period[1] && period[0] < other.last);
     found.insert(0, burst);
     Some(Choice {
         reason: "it matches `--since` and `--until`".to_owned(),
-        ..Choice::among(found, searched, false)?
+        ..Choice::among(found, searched.period, searched.has_lost_history)?
     })
 }
