@@ -128,6 +128,8 @@ impl World {
             Step::Gaps | Step::Read(..) | Step::ReadWithLag(_) | Step::Restore(_) => {
                 self.counts.borrow().exact
             }
+            Step::ChangeVolume(_) => self.now_ms,
+            Step::ReadVolume(_) => self.counts.borrow().exact,
             Step::InterruptRestore(..) => digest(self.target.unfinished.len()),
             Step::ChangeTarget(_) => self.target.may_refuse.into(),
             Step::DamageCache(_) => digest(Vec::from_iter(

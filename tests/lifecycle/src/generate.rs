@@ -4,8 +4,8 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
 use crate::steps::{
-    Attempt, Change, Command, CopyPass, Disturbance, Harm, PromoteTo, Reader, Request,
-    RequestedTime, Sealing, Sequence, Setup, Step, Time, UndatedName,
+    Accident, Attempt, Change, Command, CopyPass, Disturbance, FileWork, Harm, PromoteTo, Query,
+    Reader, Request, RequestedTime, Sealing, Sequence, Setup, Step, Time, UndatedName, UndoTimes,
 };
 
 /// One of so many seeds restores into a cluster, which costs as much as many other sequences.
@@ -28,6 +28,8 @@ impl Sequence {
         };
         setup.is_begun_by_released &= !setup.is_encrypted;
         let has_second_copy = seed.is_multiple_of(3) && seed < FIRST_STANDBY_SEED;
+        // Promotions and restores into a cluster treat a volume specially, which the model does not follow.
+        let has_volume = seed % 29 == 2 && seed < INDEX_SEEDS && !setup.has_target_cluster;
         let mut steps = Vec::new();
         if setup.has_older_data && rng.random_bool(0.8) {
             steps.push(Step::Snapshot);
@@ -68,7 +70,7 @@ impl Sequence {
         if has_second_copy {
             add_second_copy(rng, &mut steps);
         }
-        if seed % 4 == 2 || seed % 8 == 7 || seed >= FIRST_STANDBY_SEED {
+        if !has_volume && (seed % 4 == 2 || seed % 8 == 7 || seed >= FIRST_STANDBY_SEED) {
             add_standby(rng, &mut steps);
         }
         if seed % 16 == 5 && seed < FIRST_STANDBY_SEED {
@@ -92,8 +94,38 @@ impl Sequence {
             steps.extend(blind_episode(rng));
         }
         add_damaged_write_records(rng, &mut steps);
+        if has_volume {
+            add_volume(rng, &mut steps);
+        }
         Sequence { setup, steps }
     }
+}
+
+/// An accident at any place, with a stall in which the archive changes. It is searched for at once, and after all other steps.
+fn add_volume(rng: &mut StdRng, steps: &mut Vec<Step>) {
+    use Accident::{Chmod, Delete, Overwrite, Rename};
+    let kind = pick(rng, [Delete, Overwrite, Rename, Chmod]);
+    let mut accident = vec![Step::ChangeVolume(FileWork::Begin(kind))];
+    let (flush, snapshot) = (Step::Flush, Step::Snapshot);
+    match rng.random_range(0..6) {
+        0 => accident.extend([flush, snapshot, flush, Step::Run(truncation(rng))]),
+        1 => accident.extend([flush, Step::LoseLogFile, snapshot, flush, Step::Gaps]),
+        2 => accident.extend([flush, Step::Run(Command::MakeBase(Time::End))]),
+        3 => accident.push(snapshot),
+        _ => {}
+    }
+    let bursts = Step::ReadVolume(Query::Bursts);
+    accident.extend([Step::ChangeVolume(FileWork::Continue), flush, bursts]);
+
+    let place = rng.random_range(1..steps.len());
+    if rng.random() {
+        let later = rng.random_range(place..=steps.len());
+        steps.insert(later, Step::ChangeVolume(FileWork::EditLater));
+    }
+    steps.splice(place..place, accident);
+    steps.insert(0, Step::ChangeVolume(FileWork::Format));
+    let undo = Query::Undo(pick(rng, UndoTimes::ALL));
+    steps.extend([flush, Step::ReadVolume(undo)]);
 }
 
 /// Only a killed follower leaves records of its writes.

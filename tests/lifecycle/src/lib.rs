@@ -35,6 +35,7 @@ pub mod storage;
 mod tables;
 mod targets;
 mod tikv_log;
+mod volume;
 mod worker;
 mod world;
 mod writer;
@@ -45,6 +46,7 @@ use std::time::{Duration, Instant};
 
 pub use counts::Counts;
 pub use steps::{Sequence, Setup, Step};
+pub use volume::Reply;
 pub use world::World;
 
 /// What must hold in every sequence.

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use pitr_format::Ts;
 
 use crate::oracle::Oracle;
+use crate::volume::Volume;
 
 /// Keys and their values.
 pub type State = BTreeMap<Vec<u8>, Vec<u8>>;
@@ -17,6 +18,7 @@ pub struct Model {
     /// The holds whose `keep` has succeeded, and whose release has not begun.
     pub holds: BTreeMap<String, Ts>,
     pub(crate) oracle: Oracle,
+    pub(crate) volume: Volume,
 }
 
 impl Model {

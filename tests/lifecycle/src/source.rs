@@ -45,12 +45,17 @@ impl World {
     /// Commits a value, or a deletion, and returns when.
     pub fn commit(&mut self, key: &[u8], value: Option<&[u8]>) -> Ts {
         let commit = self.tick();
+        self.commit_at(key, value, commit);
+        commit
+    }
+
+    /// One key of a transaction that commits after the last flush.
+    pub(crate) fn commit_at(&mut self, key: &[u8], value: Option<&[u8]>, commit: Ts) {
         let (long, write) = records_of(key, value, commit.prev(), commit);
         self.unflushed
             .records
             .extend(long.into_iter().chain([write]));
         self.model.set(key, commit, value.map(<[u8]>::to_vec));
-        commit
     }
 
     pub(crate) fn write(&mut self, number: u8) {

@@ -218,6 +218,64 @@ pub enum Attempt {
     WithSourceClient,
 }
 
+/// What an accident does to each file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Accident {
+    /// It deletes it.
+    Delete,
+    /// It overwrites it in place.
+    Overwrite,
+    /// It appends a suffix to its name.
+    Rename,
+    /// It changes its mode.
+    Chmod,
+}
+
+/// What a client does in the JuiceFS volume. Each happens at most once in a history, and in this order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FileWork {
+    /// The volume is created, with a folder of files.
+    Format,
+    /// An accident harms half of them, and stalls.
+    Begin(Accident),
+    /// It harms the others, unless it has stalled for long.
+    Continue,
+    /// Some minutes later, a harmed file is overwritten.
+    EditLater,
+}
+
+/// `--since` and `--until` of `volumes undo`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum UndoTimes {
+    /// Neither. `volumes recover` chooses its time in the same way.
+    None,
+    /// Only `--until latest`.
+    UntilLatest,
+    /// Those of the most likely burst that `volumes history --bursts` lists now.
+    Listed,
+    /// Those of the whole accident, which the user has noted earlier.
+    OfAccident,
+}
+
+impl UndoTimes {
+    /// Each variant.
+    pub const ALL: [Self; 4] = [
+        Self::None,
+        Self::UntilLatest,
+        Self::Listed,
+        Self::OfAccident,
+    ];
+}
+
+/// A question about the volume.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Query {
+    /// `volumes history --bursts`.
+    Bursts,
+    /// What `volumes undo` reads from the archive.
+    Undo(UndoTimes),
+}
+
 /// See the module.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
@@ -291,6 +349,10 @@ pub enum Step {
     RunWithLag(Command),
     /// `keep` of a released version, which writes only an object.
     ReleasedKeep(u8, Time),
+    /// A client changes files.
+    ChangeVolume(FileWork),
+    /// The archive is searched for what has happened to them.
+    ReadVolume(Query),
     /// `gaps` and `status`, and a restore of the edges of what they call restorable.
     Gaps,
     /// A reader.

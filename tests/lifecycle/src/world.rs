@@ -398,6 +398,8 @@ impl World {
             }
             Step::RunWithLag(command) => return Box::pin(self.run_command_with_lag(command)).await,
             Step::ReleasedKeep(name, time) => self.keep_as_released(name, time),
+            Step::ChangeVolume(work) => self.change_volume(work),
+            Step::ReadVolume(query) => return Box::pin(self.read_volume(query)).await.map(drop),
             Step::Gaps => return self.check_gaps().await,
             Step::Read(reader, time) => return self.check_reader(reader, time).await,
             Step::ReadWithLag(time) => return Box::pin(self.check_reader_with_lag(time)).await,

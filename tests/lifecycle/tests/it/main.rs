@@ -11,5 +11,6 @@ mod sorted_parts;
 mod standbys;
 mod take_overs;
 mod verdicts;
+mod volumes;
 mod write_records;
 mod years;
