@@ -402,7 +402,9 @@ mod tests {
         let client = PageClient::persistent(&Security::default());
         let mut pages = 0;
         for _ in 0..3 {
-            let page = client.get((LARGEST, METRICS_TIMEOUT), &address, "/", GZIP).await;
+            let page = client
+                .get((LARGEST, METRICS_TIMEOUT), &address, "/", GZIP)
+                .await;
             pages += usize::from(page.is_ok());
             tokio::time::pause();
             tokio::time::sleep(Duration::from_secs(300)).await;
