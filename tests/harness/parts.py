@@ -19,6 +19,7 @@ class Cluster:
 
     program = TARGET / "tikv-pitr-playground"
     log_start_flags = ()
+    playground_flags: tuple[object, ...] = ()
 
     def __init__(self, place, name, real_pd=False):
         self.place, self.name = place, name
@@ -33,7 +34,7 @@ class Cluster:
         self.process = self.place.spawn(
             self.name, self.program, "--data-dir", self.data,
             *(["--pd", f"http://{self.pd}"] if self.real_pd else ["--pd-addr", self.pd]),
-            "--store-addr", self.store,
+            "--store-addr", self.store, *self.playground_flags,
         )
         wait_until(f"playground {self.name} serves", ANSWER_SECONDS, self.answers)
         kind = "real PD" if self.real_pd else "PD"
@@ -102,7 +103,7 @@ class Sidecar:
 
     program = TARGET / "tikv-pitr"
 
-    def __init__(self, place, cluster, archive):
+    def __init__(self, place, cluster, archive, flush_interval="2s"):
         self.place, self.cluster, self.archive = place, cluster, archive
         self.status_addr = f"127.0.0.1:{free_port()}"
         self.config = place.path("sidecar.toml")
@@ -110,7 +111,7 @@ class Sidecar:
             f'pd-endpoints = ["{cluster.pd}"]\n'
             f'store-address = "{cluster.store}"\n'
             f'status-addr = "{self.status_addr}"\n\n'
-            '[log-backup]\nmax-flush-interval = "2s"\n'
+            f'[log-backup]\nmax-flush-interval = "{flush_interval}"\n'
         )
 
     def log_start(self):

@@ -94,7 +94,7 @@ def measure_bursts(volume: LoggedVolume, folder: str, victims: int, since: int) 
 def measure_undo(files: int) -> None:
     """Both create the same files in the same mount. The undo also reads the archive, and reads each file from the bucket and back."""
     with contextlib.ExitStack() as cleanups:
-        volume = LoggedVolume(cleanups.callback)
+        volume = LoggedVolume(cleanups.callback, real_time=True)
         album, originals = volume.format(trash_days=1) / "album", volume.place.path("originals")
         user = User(volume, ROOT_USER)
         for number in range(files):
@@ -137,7 +137,7 @@ def run(files: int, parts: Collection[str]) -> dict[str, float]:
         return now
 
     with contextlib.ExitStack() as cleanups:
-        volume = LoggedVolume(cleanups.callback, runs_jobs=True)
+        volume = LoggedVolume(cleanups.callback, runs_jobs=True, real_time=True)
         client = TxnClient(volume.cluster.pd)
         setting = {"Name": "vol", "UUID": "u", "Storage": "file", "Bucket": f"{volume.objects}/", "BlockSize": 4096}
         write(client, [(b"vol\xfdsetting", json.dumps(setting).encode()), (key(1, b"I"), attributes(FOLDER, 0o755, 1))])

@@ -1,6 +1,6 @@
 """Accidents in a mounted volume are undone with the commands that tikv-pitr prints. What a client has seen is the model.
 
-PITR_ACCIDENT_SEEDS selects the seeds, as FIRST..END. Odd seeds run as an ordinary user, and half of the runs have no trash."""
+PITR_ACCIDENT_SEEDS selects the seeds, as FIRST..END. Half of the runs are those of an ordinary user, and half have no trash."""
 
 import collections
 import contextlib
@@ -11,26 +11,17 @@ import re
 import shlex
 import unittest
 from collections.abc import Callable
-from typing import Any, NamedTuple
+from typing import Any
 
 from harness.workplace import JUICEFS, ROOT
 from interop.juicefs import accidents
 from interop.juicefs.accidents import Scene
 from interop.juicefs.logged_volume import LoggedVolume, Tree, comparable, path_of, read_tree
-from interop.juicefs.user import NOBODY, ROOT_USER, User, pause, printed_command
+from interop.juicefs.user import NOBODY, ROOT_USER, User, printed_command
 from interop.launchers.storages import Minio
 
-FIRST, END = map(int, (os.environ.get("PITR_ACCIDENT_SEEDS") or "0..2").split(".."))
+FIRST, END = map(int, (os.environ.get("PITR_ACCIDENT_SEEDS") or "0..1").split(".."))
 UNDO_FOLDER = ".tikv-pitr-undo"
-
-
-class Offer(NamedTuple):
-    """A printed command that undoes a burst, or a part of one."""
-
-    since: int
-    until: int
-    command: str
-    is_part: bool
 
 
 def visible(tree: Tree) -> dict[bytes, Any]:
@@ -98,74 +89,45 @@ class Accidents(AccidentTest):
     def run_seeds(self, number: int, prepare: Callable[[Scene], str]) -> None:
         for seed in range(FIRST, END):
             with self.subTest(seed=seed), contextlib.ExitStack() as cleanups:
-                self.start(cleanups.callback, NOBODY if seed % 2 else ROOT_USER, has_trash=(number + seed + seed // 2) % 2 == 0)
+                # Four accidents, or four seeds of one, have every combination.
+                kind = number + seed
+                self.start(cleanups.callback, NOBODY if kind % 2 else ROOT_USER, has_trash=kind % 4 < 2)
                 self.run_scene(Scene(self.root, self.user, random.Random(f"{number} {seed}")), prepare)
                 print(f"  seed {seed} holds", flush=True)
 
     def run_scene(self, scene: Scene, prepare: Callable[[Scene], str]) -> None:
         scene.fill()
         accident, before, folder = prepare(scene), read_tree(self.root), read_tree(scene.folder)
-        pause()
+        self.volume.pause()
         began = self.volume.now()
         scene.run_in_folder(accident)
         ended = self.volume.now()
-        pause()
-        self.settle()
-        self.assert_tree(folder, self.recover(scene.PATH, began, ended))
-
+        self.volume.pause()
         model, kept = scene.work_later(before, read_tree(self.root))
         self.settle()
-        damaged, plans, results = read_tree(self.root), "", ""
-        reverts: list[str] = []
-        for command in self.commands_for(scene.PATH, began, ended):
-            unchanged, plan = read_tree(self.root), self.user.run(command)
-            self.assertEqual(read_tree(self.root), unchanged)
-            done = self.user.run(printed_command(plan.stderr, "--yes"))
-            plans, results = plans + plan.stdout, results + done.stdout
-            reverts.append(printed_command(done.stderr, "--revert"))
+        said = self.user.run(f"tikv-pitr volumes recover {shlex.quote(scene.PATH)} {self.archive} --to copy").stderr
+        self.assertNotIn("may include other work", said)
+        self.assert_tree(folder, self.user.home / "copy")
+
+        damaged, plan = read_tree(self.root), self.user.run(self.command_for(scene.PATH, began, ended))
+        self.assertEqual(read_tree(self.root), damaged)
+        done = self.user.run(printed_command(plan.stderr, "--yes"))
         self.assert_tree(model)
-        for output in plans, results:
+        for output in plan.stdout, done.stdout:
             self.assertLessEqual(kept, listed(output, "kept"))
         self.assert_nothing_is_deleted(damaged)
 
-        for command in reversed(reverts):
-            self.user.run(command)
+        self.user.run(printed_command(done.stderr, "--revert"))
         self.assert_tree(damaged)
 
-    def recover(self, path: str, began: int, ended: int) -> pathlib.Path:
-        """On a busy machine an accident has pauses. Another point in time than the chosen one is used only after a warning about that."""
-        command = f"tikv-pitr volumes recover {shlex.quote(path)} {self.archive}"
-        said = self.user.run(f"{command} --to copy").stderr
-        if "may be a part of the same accident" not in said and "may include other work" not in said:
-            return self.user.home / "copy"
-        since = min(offer.since for offer in self.offered(path, began, ended))
-        if f"--at {since}" not in said:
-            return self.user.home / "copy"
-        self.user.run(f"{command} --to other --at {since}")
-        return self.user.home / "other"
-
-    def offered(self, path: str, began: int, ended: int) -> list[Offer]:
-        """The times and commands of the bursts, and of their parts, that lie within the accident."""
+    def command_for(self, path: str, began: int, ended: int) -> str:
+        """The only printed command that concerns the time of the accident."""
         done = self.user.run(f"tikv-pitr volumes history {shlex.quote(path)} --bursts {self.archive}")
         self.assertRegex(done.stdout, r"(?m) #+$")
-        # Bursts are listed on standard output; their parts follow the warnings on standard error.
-        found = [
-            Offer(int(since), int(until), command, is_part)
-            for output, is_part in ((done.stdout, False), (done.stderr, True))
-            for command, since, until in re.findall(r"(tikv-pitr volumes undo [^`\n]* --since (\d+) --until (\d+) [^`\n]*)", output)
-        ]
-        during = [offer for offer in found if began <= offer.since and offer.until <= ended]
-        self.assertTrue(during, f"the accident lasted from {began} to {ended}")
-        return during
-
-    def commands_for(self, path: str, began: int, ended: int) -> list[str]:
-        """What a user chooses who knows when the accident happened, the newest first. Without a pause, it is one command."""
-        taken: list[Offer] = []
-        # After a stall, one burst may lie within the time of another, whose undo does not include its files.
-        for offer in sorted(self.offered(path, began, ended), key=lambda it: (it.is_part, it.since, -it.until)):
-            if not (offer.is_part and any(other.since <= offer.since and offer.until <= other.until for other in taken)):
-                taken.append(offer)
-        return [offer.command for offer in sorted(taken, reverse=True)]
+        found = re.findall(r"(tikv-pitr volumes undo [^`\n]* --since (\d+) --until (\d+) [^`\n]*)", done.stdout + done.stderr)
+        during = [(str(command), int(since), int(until)) for command, since, until in found if int(since) < ended and began < int(until)]
+        self.assertEqual([began <= since and until <= ended for _, since, until in during], [True], f"from {began} to {ended}: {during}")
+        return during[0][0]
 
     def assert_nothing_is_deleted(self, earlier: Tree) -> None:
         def contents(tree: Tree) -> collections.Counter[bytes | None]:
@@ -186,11 +148,34 @@ class EncryptedPhotos(AccidentTest):
     def encrypt(self) -> tuple[Tree, Tree]:
         """Returns the trees before and after."""
         before = read_tree(self.root)
-        pause()
+        self.volume.pause()
         self.user.run(f"cd {shlex.quote(str(self.photos))} && {accidents.ENCRYPT_COPIES}")
-        pause()
         self.settle()
         return before, read_tree(self.root)
+
+    def test_a_stall_gets_a_warning_and_a_command_for_each_part(self) -> None:
+        self.start(self.addCleanup, NOBODY)
+        self.fill(12)
+        trees, originals = [], read_tree(self.photos)
+        for numbers in range(8), range(8, 12):
+            trees.append(read_tree(self.root))
+            self.volume.pause(30)
+            with self.user.working():
+                for number in numbers:
+                    (self.photos / f"{number}.jpg.locked").write_text("encrypted")
+                    (self.photos / f"{number}.jpg").unlink()
+        self.settle()
+        said = self.user.run(f"tikv-pitr volumes recover /photos {self.archive} --to copy").stderr
+        self.assertIn("may include other work", said)
+        self.assert_tree(originals, self.user.home / "copy")
+
+        history = self.user.run(f"tikv-pitr volumes history /photos --bursts {self.archive}")
+        self.assertEqual(re.findall(r"(\d+) deleted", history.stdout), ["12"])
+        self.assertRegex(history.stderr, r"may include other work: 8 deleted .* before the pause, and 4 deleted .* after it")
+        parts = re.findall(r"`(tikv-pitr volumes undo [^`]+)`", history.stderr)
+        for command, tree in zip(reversed(parts), reversed(trees), strict=True):
+            self.user.run(printed_command(self.user.run(command).stderr, "--yes"))
+            self.assert_tree(tree)
 
     def test_an_undo_and_its_revert_continue_after_kills(self) -> None:
         files = 80

@@ -6,7 +6,6 @@ import os
 import shutil
 import signal
 import threading
-import time
 import unittest
 
 from harness.parts import View
@@ -96,7 +95,7 @@ class Contents(Ordinary):
         # As a volume does that was loaded from an older dump.
         block = self.volume.blocks()[0]
         block.write_bytes(os.urandom(100))
-        os.utime(block, (time.time() + 60,) * 2)
+        os.utime(block, ((at >> 18) / 1000 + 60,) * 2)
         self.assertEqual(self.volume.states(at), {"intact": 1, "replaced": 1})
         self.assertEqual(self.volume.states(at, "--accept-newer-objects"), {"intact": 2})
         lines = self.volume.lines("volumes", "recover", "/photos", "--at", at, "--to", self.volume.place.path("copy"), ends=(20,))

@@ -14,6 +14,8 @@ from interop.juicefs.random_operations import Operations
 
 FIRST, END = map(int, (os.environ.get("PITR_JUICEFS_SEEDS") or "0..4").split(".."))
 OPERATIONS = 200
+# More than the longest pause within a burst of deletions.
+SPACING_SECONDS = 61
 # Contents that `diff` says were written.
 ANY = object()
 
@@ -49,6 +51,7 @@ class RandomTrees(unittest.TestCase):
         for seed in range(FIRST, END):
             with self.subTest(seed=seed), contextlib.ExitStack() as cleanups:
                 self.volume, self.chance = LoggedVolume(cleanups.callback), random.Random(seed)
+                self.is_spaced = seed % 4 < 2
                 self.run_operations(seed)
                 self.check_differences()
                 self.check_deletions()
@@ -64,6 +67,8 @@ class RandomTrees(unittest.TestCase):
         self.times, self.trees, self.emptied = [self.volume.now()], [Tree()], {}
         for step in range(OPERATIONS):
             _, folder = operations.step(self.trees[-1])
+            if self.is_spaced:
+                self.volume.pause(SPACING_SECONDS)
             self.times.append(self.volume.now())
             self.trees.append(read_tree(root, self.trees[-1]))
             if folder and len(self.trees[-1]) < len(self.trees[-2]):
@@ -81,7 +86,7 @@ class RandomTrees(unittest.TestCase):
             self.assertEqual(found, {path: entry[:5] for path, entry in expected.items()}, f"steps {first} to {first + span}: {lines}")
 
     def check_deletions(self) -> None:
-        """Each file that a step has deleted exists at the time of a candidate."""
+        """Each file that a step has deleted exists at the time of a candidate. If the steps are spaced, one lies just before the step."""
         for step, folder in self.chance.sample(sorted(self.emptied.items()), min(3, len(self.emptied))):
             span = "--from", self.times[max(step - 15, 0)], "--to", self.times[min(step + 15, OPERATIONS)]
             [found] = self.volume.lines("diff", *span, "--deleted", folder.replace(b"\\", rb"\x5C"))
@@ -97,6 +102,11 @@ class RandomTrees(unittest.TestCase):
                 lost -= present
             self.assertEqual(lost, set(), f"step {step}: {found}")
             self.assertLess(min(candidates), self.times[step + 1], f"step {step}: {found}")
+            if self.is_spaced:
+                own = [at for at in candidates if self.times[step] <= at < self.times[step + 1]]
+                self.assertTrue(own, f"step {step}: {found}")
+                *lines, _ = self.volume.lines("diff", "--volume", "vol", "--from", self.times[step], "--to", min(own))
+                self.assertEqual([line for line in lines if line["change"] != "changed"], [], f"step {step}: {found}")
 
     def check_listings(self) -> None:
         for time, tree in self.chance.sample(list(zip(self.times, self.trees, strict=True)), 3):

@@ -54,8 +54,7 @@ class SingleFiles(unittest.TestCase):
         for line in self.volume.run("volumes", "history", "/notes/my plan.txt").stdout.splitlines():
             self.volume.run("volumes", "recover", *shlex.split(line)[-3:], "--to", self.plan, "--overwrite")
             versions.append(self.plan.read_text())
-        # A busy machine may pause within a save.
-        self.assertEqual([text for text in versions if text not in ("", "sec")], ["created again", "renamed", "SECond", "second", "first"])
+        self.assertEqual(versions, ["created again", "renamed", "SECond", "second", "first"])
         self.assertEqual(os.listdir(self.notes), [self.plan.name])
         for block in self.volume.blocks():
             block.unlink()

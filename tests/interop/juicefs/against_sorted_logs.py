@@ -21,8 +21,7 @@ class SortedLogs(unittest.TestCase):
         volume.wait_sorted(written)
         for _ in "intact", "damaged":
             sizes = [version["bytes"] for version in volume.lines("volumes", "history", "/plan")]
-            # A busy machine may pause within a save.
-            self.assertEqual([size for size in sizes if size], [13, 5])
+            self.assertEqual(sizes, [13, 5])
             self.assertIn("/plan", [entry["path"] for entry in volume.lines("volumes", "ls", "/", "--at", written)])
             for part in volume.place.path("archive/tikv-pitr/sorted").glob("*/*.log"):
                 with part.open("r+b") as file:

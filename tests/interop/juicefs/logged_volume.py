@@ -9,15 +9,22 @@ import shutil
 import stat
 import subprocess
 import tempfile
+import time
+import urllib.request
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
 from harness.parts import Cluster, Sidecar, View, Volume
+from harness.ports import free_port
 from harness.txn_client import TxnClient
-from harness.workplace import JUICEFS, TARGET, Workplace, wait_until
+from harness.workplace import ANSWER_SECONDS, JUICEFS, TARGET, Workplace, wait_until
 from interop.storages.bucket_volumes import Mount
 
 TYPES = {stat.S_IFREG: "file", stat.S_IFDIR: "folder", stat.S_IFLNK: "link"}
+# More than the pause that ends a burst.
+PAUSE_SECONDS = 2
+# An object that is newer than its commit counts as replaced, so the machine's clock must never overtake that of the cluster.
+CLOCK_LEAD_SECONDS = 24 * 3600
 
 
 class Entry(NamedTuple):
@@ -81,17 +88,33 @@ def wait_sorted(archive: pathlib.Path, at: int) -> None:
     wait_until("the log is sorted", 600, lambda: any(int(part.name.split("-")[1], 16) >= at for part in folder.glob("*/*.log")))
 
 
-class LoggedVolume:
-    """The volume `vol`. `cleanup` gets what has to be called at the end, in reverse order."""
+class ManualClockCluster(Cluster):
+    """Time passes in its timestamps only with `advance`."""
 
-    def __init__(self, cleanup: Callable[..., Any], *, runs_jobs: bool = False) -> None:
+    def __init__(self, place: Workplace, name: str) -> None:
+        super().__init__(place, name)
+        self.admin, start_ms = f"127.0.0.1:{free_port()}", int(time.time() + CLOCK_LEAD_SECONDS) * 1000
+        self.playground_flags = "--admin-addr", self.admin, "--manual-clock", start_ms, "--resolved-ts-interval", 200
+
+    def advance(self, seconds: int) -> None:
+        request = urllib.request.Request(f"http://{self.admin}/clock/advance/{seconds * 1000}", method="POST")
+        urllib.request.urlopen(request, timeout=ANSWER_SECONDS).close()
+
+
+class LoggedVolume:
+    """The volume `vol`. `cleanup` gets what has to be called at the end, in reverse order.
+
+    Bursts and saves are recognized by the times of their commits. Without `real_time`, which is for benchmarks, only `pause` and
+    `logged` let time pass between those, however slow the machine is."""
+
+    def __init__(self, cleanup: Callable[..., Any], *, runs_jobs: bool = False, real_time: bool = False) -> None:
         folder = tempfile.mkdtemp(prefix="tikv-pitr-volume-")
         self.place, self.cleanup = Workplace(folder), cleanup
         cleanup(shutil.rmtree, folder)
         cleanup(self.place.stop_all)
-        self.cluster = Cluster(self.place, "source").start()
+        self.cluster = (Cluster if real_time else ManualClockCluster)(self.place, "source").start()
         self.archive = f"local://{self.place.path('archive')}"
-        self.sidecar = Sidecar(self.place, self.cluster, self.archive)
+        self.sidecar = Sidecar(self.place, self.cluster, self.archive, flush_interval="2s" if real_time else "1s")
         self.sidecar.log_start()
         if runs_jobs:
             self.sidecar.config.write_text(f'storage.url = "{self.archive}"\n{self.sidecar.config.read_text()}')
@@ -116,8 +139,14 @@ class LoggedVolume:
         self.view = View(self.place, self.archive, at, *flags)
         return self.mount(f"tikv://{self.view.pd}/vol", name, "--read-only", "--io-retries", 1).path
 
+    def pause(self, seconds: int = PAUSE_SECONDS) -> None:
+        """Separates two things that a person does."""
+        self.cluster.advance(seconds)
+
     def logged(self) -> int:
-        """The present time, once the archive has it."""
+        """The present time, once the archive has it. Waiting for that is a pause."""
+        if isinstance(self.cluster, ManualClockCluster):
+            self.pause()
         now = self.now()
         self.sidecar.wait_checkpoint(now)
         return now

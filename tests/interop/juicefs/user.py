@@ -14,14 +14,7 @@ from harness.workplace import JUICEFS, TARGET
 from interop.juicefs.logged_volume import LoggedVolume
 
 ROOT_USER, NOBODY = 0, 65534
-# More than the pause that ends a burst.
-PAUSE_SECONDS = 2
 TURN_SECONDS = 0.01
-
-
-def pause() -> None:
-    """Separates two things that a person does."""
-    time.sleep(PAUSE_SECONDS)
 
 
 def printed_command(text: str, word: str) -> str:

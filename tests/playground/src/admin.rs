@@ -29,6 +29,7 @@ pub(crate) async fn serve(listener: Option<TcpListener>, parts: Arc<Parts>) -> R
         .route("/regions/{region}/split", post(split))
         .route("/regions/{region}/merge/{target}", post(merge))
         .route("/stores/{store}/{action}", post(outage))
+        .route("/clock/advance/{ms}", post(advance_clock))
         .with_state(parts);
     axum::serve(listener, router)
         .await
@@ -122,6 +123,10 @@ async fn outage(
         }
     };
     answer(move || command(&parts, store), |()| json!({})).await
+}
+
+async fn advance_clock(State(parts): State<Arc<Parts>>, Path(ms): Path<u32>) -> Answer {
+    answer(move || parts.pd.advance_clock(ms), |()| json!({})).await
 }
 
 /// Runs a command outside of the async threads.

@@ -31,6 +31,9 @@ pub struct PlaygroundConfig {
     /// Milliseconds that the timestamps of the own PD are behind the clock of the machine. A test lowers it to let time pass; leases
     /// and safepoints expire by the clock of the machine.
     pub clock_delay_ms: Arc<AtomicU64>,
+    /// The Unix time in milliseconds at which the timestamps of the own PD stay until `POST /clock/advance/MS` moves them. Only their
+    /// logical part grows, so a stall of the machine does not show in them, and no lock expires.
+    pub manual_clock_ms: Option<u64>,
     /// Where the own PD and etcd listen; port 0 takes a free one.
     pub pd_addr: SocketAddr,
     /// Number of stores, 1 to 100.
@@ -77,6 +80,7 @@ impl PlaygroundConfig {
             data_dir: data_dir.into(),
             real_pd: Vec::new(),
             clock_delay_ms: Arc::default(),
+            manual_clock_ms: None,
             pd_addr: free,
             stores: 1,
             store_addr: free,

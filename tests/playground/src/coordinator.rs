@@ -3,7 +3,7 @@
 
 use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use pitr_cluster::tls::Security;
 use pitr_endpoint::listen::{reachable, serve_with};
@@ -52,6 +52,8 @@ pub(crate) struct OwnPd {
     oracle: Arc<TimestampOracle>,
     etcd: Arc<EtcdStore>,
     clock: Clock,
+    /// It replaces `clock` for timestamps.
+    manual_clock_ms: Option<Arc<AtomicU64>>,
     addr: SocketAddr,
     gc_states: bool,
     security: Security,
@@ -77,6 +79,19 @@ impl Coordinator {
             Coordinator::Own(own) => Ok(own.oracle.next(1)?),
             Coordinator::Real(real) => Ok(real.timestamp()?),
         }
+    }
+
+    /// See [`PlaygroundConfig::manual_clock_ms`].
+    pub(crate) fn advance_clock(&self, ms: u32) -> Result<(), &'static str> {
+        let Coordinator::Own(OwnPd {
+            manual_clock_ms: Some(now),
+            ..
+        }) = self
+        else {
+            return Err("the clock cannot be advanced: start the playground with --manual-clock");
+        };
+        now.fetch_add(u64::from(ms), Ordering::Relaxed);
+        Ok(())
     }
 
     /// The place of a store at a real PD.
@@ -118,14 +133,20 @@ impl OwnPd {
         let dir = &config.data_dir;
         let state = Arc::new(StateFile::open(dir, config.cluster_id)?);
         let (machine, delay) = (clock.clone(), config.clock_delay_ms.clone());
-        let delayed = move || machine().saturating_sub(delay.load(Ordering::Relaxed));
-        let oracle = Arc::new(TimestampOracle::new(state.clone(), Arc::new(delayed)));
+        let manual_clock_ms = config.manual_clock_ms.map(AtomicU64::new).map(Arc::new);
+        let manual = manual_clock_ms.clone();
+        let now_ms = move || match &manual {
+            Some(now) => now.load(Ordering::Relaxed),
+            None => machine().saturating_sub(delay.load(Ordering::Relaxed)),
+        };
+        let oracle = Arc::new(TimestampOracle::new(state.clone(), Arc::new(now_ms)));
         let etcd = EtcdStore::open(dir, state.cluster_id(), ETCD_HISTORY, clock.clone())?;
         Ok(OwnPd {
             state,
             oracle,
             etcd: Arc::new(etcd),
             clock,
+            manual_clock_ms,
             addr,
             gc_states: config.gc_states,
             security: tls.security.clone(),

@@ -22,7 +22,7 @@ struct Arguments {
     data_dir: PathBuf,
     /// URLs of a real PD, separated by commas: the stores register there, and the playground's own PD
     /// and etcd are off.
-    #[arg(long, value_name = "URL", value_delimiter = ',', conflicts_with_all = ["pd_addr", "cluster_id", "gc_states"])]
+    #[arg(long, value_name = "URL", value_delimiter = ',', conflicts_with_all = ["pd_addr", "cluster_id", "gc_states", "manual_clock"])]
     pd: Vec<String>,
     /// Address of the playground's own PD and etcd; port 0 takes a free one.
     #[arg(long, default_value = "127.0.0.1:2379")]
@@ -46,9 +46,13 @@ struct Arguments {
     advertise_peer_addr: Vec<String>,
     /// Address for commands over HTTP, none if left out: GET /regions, GET /stores,
     /// POST /regions/ID/leader/STORE, /regions/ID/split?key=HEX (a user key), /regions/ID/merge/TARGET,
-    /// /stores/ID/stop, …/crash, …/start.
+    /// /stores/ID/stop, …/crash, …/start, /clock/advance/MS.
     #[arg(long)]
     admin_addr: Option<SocketAddr>,
+    /// Timestamps stay at this Unix time in milliseconds until POST /clock/advance/MS moves them. Leases and
+    /// safepoints still expire by the clock of the machine.
+    #[arg(long, value_name = "MS", requires = "admin_addr")]
+    manual_clock: Option<u64>,
     /// Cluster id of a new data directory; random if left out.
     #[arg(long)]
     cluster_id: Option<u64>,
@@ -114,6 +118,7 @@ fn run(arguments: Arguments) -> Result<(), Box<dyn std::error::Error>> {
         status_addr: Some(arguments.status_addr),
         advertise_status_addrs: arguments.advertise_status_addr,
         advertise_peer_addrs: arguments.advertise_peer_addr,
+        manual_clock_ms: arguments.manual_clock,
         cluster_id: arguments.cluster_id,
         gc_states: arguments.gc_states,
         one_region: arguments.one_region,

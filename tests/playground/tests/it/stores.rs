@@ -384,3 +384,15 @@ async fn three_region_trackers_together_see_every_commit_while_leaders_move_and_
     stores.assert_equal();
     stores.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_manual_clock_moves_only_on_command() {
+    let start_ms = 1_000_000;
+    let stores = Stores::start_with(|config| config.manual_clock_ms = Some(start_ms)).await;
+    let now = || stores.playground.timestamp().unwrap();
+    let (first, second) = (now(), now());
+    assert!(first < second);
+    assert_eq!([first.physical_ms(), second.physical_ms()], [start_ms; 2]);
+    stores.admin("POST", "/clock/advance/5000").await;
+    assert_eq!(now().physical_ms(), start_ms + 5000);
+}
