@@ -20,8 +20,6 @@ use super::output::Lines;
 use super::volume_args::{ArchivedVolume, Interval, say_notes};
 use super::{Outcome, output};
 
-/// A burst that looks like ordinary work is listed next to others only from this many names on.
-const MIN_ROUTINE_NAMES: u64 = 20;
 /// The characters of the longest bar.
 const BAR_WIDTH: u64 = 40;
 
@@ -131,7 +129,7 @@ async fn list(
         return Err(nothing_found(log, path));
     };
     let all = found.len();
-    found.retain(|it| likeliest.is_routine || !it.is_routine || it.names >= MIN_ROUTINE_NAMES);
+    found.retain(|it| likeliest.is_routine || it.is_notable());
     let (has_routine, has_more) = (found.len() < all, found.len() > limit);
     found.truncate(limit);
 
@@ -277,8 +275,13 @@ pub(super) fn explain_choice(volume: &str, paths: &[VolumePath], choice: &Choice
     ];
     lines.extend(choice.alternatives.iter().map(|other| {
         let first = time::show(other.first).to_second();
+        let doubt = if other.is_routine {
+            "ordinary work? "
+        } else {
+            ""
+        };
         format!(
-            "another candidate: {other}, from {first}: --at {}",
+            "another candidate: {doubt}{other}, from {first}: --at {}",
             other.before()
         )
     }));

@@ -55,6 +55,22 @@ class Lists(unittest.TestCase):
             self.assertEqual((total["copied"], files_in(self.copy)), (len(FILES), FILES))
             shutil.rmtree(self.copy)
 
+    def test_each_path_comes_back_from_before_its_own_loss(self) -> None:
+        self.volume.pause()
+        fill(self.root, {"b/one.jpg": "edited"})
+        self.volume.pause(120)
+        shutil.rmtree(self.root / "b")
+        self.volume.pause(120)
+        shutil.rmtree(self.root / "a")
+        self.volume.pause(120)
+        fill(self.root, {"later.txt": "later"})
+        self.volume.pause(120)
+        (self.root / "later.txt").unlink()
+        self.volume.logged()
+        *lines, _ = self.recover(b"/a\n/b/one.jpg\n/later.txt\n/none\n", ends=30)
+        self.assertEqual([(line["state"], line["path"]) for line in lines], [("not_found", "/none")])
+        self.assertEqual(files_in(self.copy), FILES | {"b/one.jpg": "edited", "later.txt": "later"})
+
     def test_a_pattern_narrows_the_paths_down(self) -> None:
         recover = "volumes", "recover", "--at", self.volume.logged(), "--to", self.copy, "--match"
         self.volume.run(*recover, "*.png", ends=(10,))

@@ -9,6 +9,9 @@ use pitr_volume::path::VolumePath;
 
 use super::activity::Harm;
 
+/// From this many names on, even a burst that looks like ordinary work is shown.
+const MIN_NOTABLE_NAMES: u64 = 20;
+
 /// Destructive changes that probably have one cause, and the files that were added with them.
 #[derive(Clone, Debug)]
 pub struct Burst {
@@ -42,6 +45,8 @@ pub struct Burst {
     pub(super) searched: Vec<VolumePath>,
     /// It has only harmed temporary files.
     pub(super) is_temporary: bool,
+    /// Only the name of a folder suggests that it is ordinary work, and people have their own files in `tmp` or `build` too.
+    pub(super) is_routine_by_folder: bool,
     /// Sorted.
     pub(super) inodes: Vec<u64>,
     /// Of each loss, ascending.
@@ -101,6 +106,11 @@ impl Burst {
     /// The last point in time at which nothing of it had happened.
     pub fn before(&self) -> Ts {
         self.first.prev()
+    }
+
+    /// Whether it could be an accident, so that it is shown next to more likely ones.
+    pub fn is_notable(&self) -> bool {
+        !self.is_routine || self.is_routine_by_folder || self.names >= MIN_NOTABLE_NAMES
     }
 
     /// The warning for the user if it has [divisions](Burst::divisions).

@@ -72,6 +72,8 @@ pub(super) struct Loss {
     pub harm: Harm,
     pub pattern: Pattern,
     pub hint: Hint,
+    /// It is a file that only the name of a folder makes [`Hint::Temporary`].
+    pub is_temporary_by_folder: bool,
     pub level: Level,
 }
 
@@ -273,7 +275,8 @@ impl<'a> Changes<'a> {
         };
         let (file, name) = (activity.file(inode), activity.name(link));
         let saved = born.max(file.saved.min(at));
-        let is_temporary = self.places.all[place].is_temporary || naming::is_temporary(name);
+        let has_temporary_name = naming::is_temporary(name);
+        let is_temporary = self.places.all[place].is_temporary || has_temporary_name;
         let hint = if is_temporary && lag(at, born) <= MAX_TEMPORARY_AGE {
             Hint::Temporary
         } else if follows(saved, at) || naming::is_log(name) {
@@ -295,6 +298,9 @@ impl<'a> Changes<'a> {
             harm: Harm::Deleted,
             pattern: Pattern::Deleted,
             hint,
+            is_temporary_by_folder: hint == Hint::Temporary
+                && !has_temporary_name
+                && kind != Kind::Folder,
             level,
         })
     }
@@ -312,7 +318,7 @@ impl<'a> Changes<'a> {
             loss.hint = loss.hint.max(Hint::Usual);
         }
         if edit.is_reversal && self.is_during_undo(edit.at) {
-            loss.hint = Hint::Temporary;
+            (loss.hint, loss.is_temporary_by_folder) = (Hint::Temporary, false);
         }
         Some(loss)
     }
@@ -374,7 +380,7 @@ impl<'a> Changes<'a> {
         };
         let is_undone = uses(old) == uses(new) && self.is_during_undo(loss.at);
         if is_undone || naming::is_rotation(old_name, new_name) {
-            loss.hint = Hint::Temporary;
+            (loss.hint, loss.is_temporary_by_folder) = (Hint::Temporary, false);
         }
     }
 

@@ -135,8 +135,8 @@ pub async fn choose_matching(
     }
 }
 
-/// Warns of searched paths that the first burst has not harmed, because one point in time is used for all. `maybe_older`: those that may
-/// have been harmed before the search.
+/// Warns of searched paths that the first burst has not harmed, because its time is used for all that existed then. `maybe_older`:
+/// those that may have been harmed before the search.
 pub(super) fn paths_of_other_times(found: &[Burst], maybe_older: &[VolumePath]) -> Vec<String> {
     let Some((chosen, others)) = found.split_first() else {
         return Vec::new();
@@ -153,7 +153,7 @@ pub(super) fn paths_of_other_times(found: &[Burst], maybe_older: &[VolumePath]) 
             && let Some(path) = other.searched.iter().find(|path| is_new(path, &known))
         {
             warnings.push(format!(
-                "{path} was harmed by another burst ({other}), so it may be missing or have the wrong contents: recover it separately with `--at {}`",
+                "{path} was harmed by another burst ({other}): if files are missing or have the wrong contents, recover it separately with `--at {}`",
                 other.before()
             ));
             known.extend(other.searched.iter().map(key));
@@ -161,7 +161,7 @@ pub(super) fn paths_of_other_times(found: &[Burst], maybe_older: &[VolumePath]) 
     }
     if let Some(path) = maybe_older.iter().find(|path| is_new(path, &known)) {
         warnings.push(format!(
-            "the burst has not harmed all paths, for example not {path}: recover those separately to search for an earlier accident"
+            "the burst has not harmed all paths, for example not {path}: if those have the wrong contents, recover them separately to search for an earlier accident"
         ));
     }
     warnings
@@ -235,9 +235,22 @@ impl Choice {
             );
         }
 
+        let passed_over = found
+            .iter()
+            .find(|other| other.is_routine_by_folder && burst.is_matched_in_size_by(other));
+        if let Some(other) = passed_over {
+            warnings.push(format!(
+                "the accident may instead be this burst, which looks like ordinary work only by the name of a folder: {other}, from {}",
+                time::line(other.first)
+            ));
+        }
+        let passed_over = passed_over.map(|other| other.first);
+
         // Those that cast doubt on the choice are listed in any case.
-        found.sort_by_cached_key(|other| !burst.may_include(other));
-        found.retain(|other| burst.is_routine || !other.is_routine || burst.may_include(other));
+        found.sort_by_cached_key(|other| {
+            (!burst.may_include(other), passed_over != Some(other.first))
+        });
+        found.retain(|other| burst.is_routine || other.is_notable() || burst.may_include(other));
         found.truncate(MAX_ALTERNATIVES);
         if let Some(part) = found.first().filter(|other| burst.may_include(other)) {
             warnings.push(format!(
@@ -259,7 +272,7 @@ impl Choice {
         let since = time::show(from).to_second();
         let reason = if found.is_empty() && burst.is_routine {
             format!("it is the only burst since {since}")
-        } else if found.is_empty() {
+        } else if !burst.is_routine && found.iter().all(|other| other.is_routine) {
             format!("it is the only burst since {since} apart from ordinary work")
         } else if burst.removal == Some(Removal::Deleted) {
             "it deleted the path itself".to_owned()
@@ -279,7 +292,7 @@ impl Choice {
 
 impl Burst {
     /// Whether another burst may have the same cause, although it was not joined with this one.
-    fn may_include(&self, other: &Burst) -> bool {
+    pub(super) fn may_include(&self, other: &Burst) -> bool {
         let apart = lag(self.first, other.last).max(lag(other.first, self.last));
         let is_related = are_related(self.folder.as_bytes(), other.folder.as_bytes());
         let have_coexisted = other.oldest < self.first && self.oldest < other.first;
@@ -291,14 +304,16 @@ impl Burst {
     }
 
     /// Whether another burst could as well be the accident.
-    fn is_rivaled_by(&self, other: &Burst) -> bool {
+    pub(super) fn is_rivaled_by(&self, other: &Burst) -> bool {
         // Whoever names a deleted path means its deletion, and not one of its earlier versions.
         let is_earlier_edit = self.removal == Some(Removal::Deleted)
             && other.removal != Some(Removal::Deleted)
             && other.names < MIN_RIVAL_NAMES;
-        other.is_routine == self.is_routine
-            && !is_earlier_edit
-            && (other.names >= MIN_RIVAL_NAMES || 2 * other.names > self.names)
+        other.is_routine == self.is_routine && !is_earlier_edit && self.is_matched_in_size_by(other)
+    }
+
+    fn is_matched_in_size_by(&self, other: &Burst) -> bool {
+        other.names >= MIN_RIVAL_NAMES || 2 * other.names > self.names
     }
 }
 

@@ -37,6 +37,8 @@ const TSO_PRECISION: Duration = Duration::from_millis(100);
 enum Class {
     Temporary,
     Usual,
+    /// It would be one of the following in a folder with another name.
+    InTemporaryFolder,
     /// One or two names.
     Single,
     /// Many files, of which some were written just before.
@@ -155,9 +157,13 @@ fn rank(changes: &Changes<'_>, losses: &[&Loss]) -> Rank {
             .all(|loss| lag(loss.at, loss.born) <= MAX_CLEANUP_AGE);
     // What the user has named is no ordinary work.
     let is_named = losses.iter().any(|loss| loss.level != Level::Below);
+    let by_folder = || losses.iter().filter(|loss| loss.is_temporary_by_folder);
+    let needs_folder = by_folder().any(|loss| !loss.is_fresh_at(loss.at))
+        || by_folder().count() as u64 >= MIN_USUAL_MASS;
     let class = match hint {
         _ if names >= MIN_MASS && removal(losses).is_some() => Class::Mass,
         _ if names < MIN_MASS && is_named => Class::Single,
+        Some(Hint::Temporary) if needs_folder => Class::InTemporaryFolder,
         Some(Hint::Temporary) => Class::Temporary,
         Some(Hint::Usual) if names < MIN_USUAL_MASS => Class::Usual,
         _ if names < MIN_MASS => Class::Single,
@@ -217,7 +223,7 @@ fn describe(changes: &Changes<'_>, group: &[usize], class: Class, [from, to]: [T
             _ => {}
         }
     }
-    let is_routine = class <= Class::Usual;
+    let is_routine = class <= Class::InTemporaryFolder;
     let mut folder = groups::folder_of(changes, group);
     if !is_routine {
         for addition in additions::of_group(changes, group, complete_since, [first, last]) {
@@ -271,6 +277,7 @@ fn describe(changes: &Changes<'_>, group: &[usize], class: Class, [from, to]: [T
         divisions: Vec::new(),
         searched: searched_paths(changes, &losses),
         is_temporary: class == Class::Temporary,
+        is_routine_by_folder: class == Class::InTemporaryFolder,
         inodes,
         times,
         harm: losses[losses.len() / 2].harm,

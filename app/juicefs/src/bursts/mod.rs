@@ -12,6 +12,7 @@
 //! | `detect` | ranks the groups, and describes each as a [`Burst`] |
 //! | `choice` | the burst that is taken for the accident |
 //! | `deletions` | the same among deletions only, for `diff --deleted` |
+//! | `own_losses` | the burst of each path that was lost at another time |
 //! | `histogram` | the changes over time |
 //!
 //! Only `read`, `choice` and `deletions` do I/O.
@@ -27,6 +28,7 @@ mod detect;
 mod groups;
 mod histogram;
 mod naming;
+mod own_losses;
 mod places;
 mod read;
 #[cfg(test)]
@@ -40,6 +42,7 @@ use self::changes::Changes;
 pub use self::choice::{Choice, choose, choose_matching};
 pub use self::deletions::{Deletions, find_deletions};
 pub use self::histogram::{Bar, histogram};
+pub(crate) use self::own_losses::{OwnLosses, own_losses};
 use crate::diff::Differences;
 use crate::model::lookup::LastLink;
 use crate::model::tree::Tree;

@@ -30,7 +30,7 @@ pub(super) enum Level {
 pub(super) struct Place {
     pub path: VolumePath,
     pub level: Level,
-    /// It or a folder above it is named like one for temporary files.
+    /// It or a folder above it is named like one for temporary files. The searched paths and the folders above them never are.
     pub is_temporary: bool,
     from: Ts,
     /// Exclusive.
@@ -95,10 +95,13 @@ impl Places {
         for position in links.into_iter().rev() {
             let (link, name) = (&activity.links[position], activity.name(position));
             let parent = &self.all[place];
+            let path = parent.path.join(name);
+            let is_temporary = (parent.is_temporary || naming::is_temporary_folder(name))
+                && !self.levels.contains_key(&path);
             let below = Place {
-                path: parent.path.join(name),
+                path,
                 level: self.level(place, name),
-                is_temporary: parent.is_temporary || naming::is_temporary_folder(name),
+                is_temporary,
                 from: parent.from.max(link.from),
                 until: parent.until.min(link.until),
             };

@@ -4,13 +4,14 @@ use std::collections::BTreeMap;
 
 use pitr_format::Ts;
 use pitr_operations::past::scan::{VersionSpan, VersionVisitor};
-use pitr_volume::keys::{self, ROOT_INODE};
+use pitr_volume::keys::{self, Kind, ROOT_INODE};
 use pitr_volume::path::VolumePath;
 
 use super::changes::Changes;
 use super::choice::paths_of_other_times;
 use super::collector::{Collector, Purpose};
-use super::{Amount, Burst, Choice, Removal, detect, histogram};
+use super::{Amount, Burst, Choice, Removal, detect, histogram, own_losses};
+use crate::model::lifetimes::Lifetime;
 
 const FILE: u8 = 1;
 const FOLDER: u8 = 2;
@@ -774,4 +775,81 @@ fn a_listed_path_that_another_burst_has_harmed_is_named_with_its_time() {
     assert!(warnings[0].starts_with("/plan.txt") && warnings[0].ends_with(&advice));
     assert!(warnings[1].contains("/notes.txt"), "{warnings:?}");
     assert!(paths_of_other_times(&found[..1], &[]).is_empty());
+}
+
+/// A user's files are deleted ten minutes after they were saved in a folder.
+fn lose_young_files(volume: &mut Volume, folder: &str) -> Ts {
+    volume.mkdir(folder);
+    for number in 0..6 {
+        volume.put(&format!("{folder}/letter-{number}.txt"), 0o644);
+    }
+    volume.wait(600_000);
+    volume.remove_all(folder)[0]
+}
+
+#[test]
+fn a_named_folder_is_no_ordinary_work_because_of_its_name_or_of_one_above_it() {
+    for folder in ["/build", "/tmp/letters"] {
+        let mut volume = Volume::new(12);
+        volume.mkdir("/tmp");
+        let first = lose_young_files(&mut volume, folder);
+        let Choice {
+            burst, warnings, ..
+        } = volume.choice(folder);
+        assert_eq!((burst.first, burst.names), (first, 6), "{folder}");
+        assert!(!burst.is_routine && warnings.is_empty(), "{warnings:?}");
+    }
+}
+
+#[test]
+fn a_burst_that_is_passed_over_for_the_name_of_its_folder_is_reported() {
+    let mut volume = Volume::with_photos(13, 12);
+    volume.wait(DAY_MS);
+    volume.remove_all("/photos");
+    let first = lose_young_files(&mut volume, "/build");
+    volume.wait(120_000);
+    volume.put("/build/main.o", 0o644);
+    volume.pause();
+    volume.remove("/build/main.o");
+    let choice = volume.choice("/");
+    assert_eq!(choice.burst.names, 12);
+    let others: Vec<_> = choice.alternatives.iter().map(|it| it.first).collect();
+    assert_eq!(others, [first]);
+    assert_eq!(choice.warnings.len(), 1, "{choice:?}");
+    assert!(choice.warnings[0].contains("in /build"), "{choice:?}");
+}
+
+#[test]
+fn each_lost_path_gets_the_time_before_its_own_burst() {
+    let mut volume = Volume::with_photos(14, 12);
+    volume.put("/plan.txt", 0o644);
+    let (created, inodes) = (volume.now(), volume.paths.clone());
+    let lifetime = |path: &str, kind: Kind, end: Ts| Lifetime {
+        path: VolumePath::parse(path.as_bytes()),
+        kind,
+        inode: inodes[path],
+        from: created,
+        until: end.prev(),
+    };
+    volume.wait(DAY_MS);
+    volume.write("/plan.txt", 0, 100);
+    volume.wait(DAY_MS);
+    volume.remove("/plan.txt");
+    let deleted = volume.now();
+    volume.wait(DAY_MS);
+    let [emptied, _] = volume.remove_all("/photos");
+    volume.wait(DAY_MS);
+    for folder in volume.list("/photos", FOLDER).iter().rev() {
+        volume.remove(folder);
+    }
+    let lost = [
+        lifetime("/photos", Kind::Folder, volume.now()),
+        lifetime("/plan.txt", Kind::File, deleted),
+    ];
+    let paths = lost.clone().map(|it| it.path);
+    let losses = own_losses(&volume.bursts_of(&paths, volume.period()), &lost);
+    assert_eq!(losses.times, [Some(emptied.prev()), Some(deleted.prev())]);
+    assert_eq!((losses.notes.len(), losses.warnings.len()), (2, 1));
+    assert!(losses.warnings[0].starts_with("/photos"), "{losses:?}");
+    assert_eq!(own_losses(&[], &lost).times, [None, None]);
 }

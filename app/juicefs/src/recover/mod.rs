@@ -8,6 +8,7 @@
 //! | `list` | reads a list of paths |
 //! | `opening` | finds the volume, and opens its log |
 //! | `time` | chooses the point in time, if none is given |
+//! | `absent` | chooses another one for each path that did not exist then |
 //! | `selection` | finds what the paths and the pattern stood for |
 //! | `work_dir` | what a recovery keeps in its destination until it has ended |
 //! | `availability` | checks the bucket, and shows deleted objects |
@@ -15,6 +16,7 @@
 //! | `reader` | copies given files, through `client`, which runs `juicefs webdav` |
 //! | `destination` | writes one file or folder |
 
+mod absent;
 pub(crate) mod availability;
 mod certificates;
 mod client;
@@ -51,7 +53,6 @@ pub use self::selection::Selection;
 use self::work_dir::{Identity, WorkDir};
 use crate::bursts::Choice;
 use crate::contents::check::{BucketOptions, State};
-use crate::diff::Differences;
 use crate::model::tree::Tree;
 
 /// What is recovered, and how.
@@ -216,12 +217,8 @@ impl Recovered {
 /// Runs a recovery. After an error or an interruption, the same request continues it.
 pub async fn run(request: &Request, events: &dyn Fn(Event<'_>)) -> Result<Recovered, Failure> {
     let begun = begun_recovery(request)?;
-    let Opened {
-        volume,
-        at,
-        burst_end,
-        log,
-    } = opening::open(request, begun.as_ref(), events).await?;
+    let opened = opening::open(request, begun.as_ref(), events).await?;
+    let log = &opened.log;
     for warning in log
         .warnings()
         .iter()
@@ -229,7 +226,7 @@ pub async fn run(request: &Request, events: &dyn Fn(Event<'_>)) -> Result<Recove
     {
         events(Event::Warning(&warning.to_string()));
     }
-    let recovering = recover(request, &log, &volume, at, burst_end, events);
+    let recovering = recover(request, &opened, events);
     let recovered = log.data().while_read(recovering).await?;
     let tally = &recovered.tally;
     if tally.copied + tally.unchanged + tally.missing() == 0 && request.at.is_some() {
@@ -251,22 +248,19 @@ fn begun_recovery(request: &Request) -> Result<Option<Identity>, Failure> {
         .filter(|begun| begun.has_selection(&Identity::selection_of(request))))
 }
 
-/// `at`: the point in time of the paths that have none of their own. See [`Opened::burst_end`].
 async fn recover(
     request: &Request,
-    log: &Differences,
-    volume: &str,
-    at: Ts,
-    burst_end: Option<Ts>,
+    opened: &Opened,
     events: &dyn Fn(Event<'_>),
 ) -> Result<Recovered, Failure> {
+    let (log, volume, at) = (&opened.log, opened.volume.as_str(), opened.at);
     let (tree, warn) = (Tree::new(log.data(), volume, at), |text: &str| {
         events(Event::Warning(text))
     });
-    let selected = Selected::find(request, log, &tree, at, events).await?;
+    let selected = Selected::find(request, log, &tree, at, &opened.other_times, events).await?;
     let tops = selected.forest.tops();
     if request.selection.single().is_some()
-        && let Some(end) = burst_end
+        && let Some(end) = opened.burst_end
         && let Some((_, top)) = tops.first()
     {
         let period = [at, end.min(log.moments()[1])];

@@ -8,6 +8,7 @@ use pitr_operations::past::{Access, PastData};
 use pitr_restore_worker::restore::Versions;
 use pitr_timeline::{KeySelection, LogSource, When};
 
+use super::absent::{self, OtherTimes};
 use super::selection::Mounts;
 use super::work_dir::Identity;
 use super::{Event, Request, time};
@@ -23,6 +24,7 @@ pub(super) struct Opened {
     pub at: Ts,
     /// The last commit of the burst, if `at` was chosen by one.
     pub burst_end: Option<Ts>,
+    pub other_times: OtherTimes,
     pub log: Differences,
 }
 
@@ -94,7 +96,7 @@ pub(super) async fn open(
         Err(later) => {
             let log = open(LogSource {
                 when: When::at(last),
-                ..source
+                ..source.clone()
             })
             .await?;
             events(Event::Warning(&format!(
@@ -104,10 +106,16 @@ pub(super) async fn open(
             log
         }
     };
+    let (other_times, log) = if request.at.is_none() && selection.single().is_none() {
+        Box::pin(absent::search(request, &source, &volume, at, log, events)).await?
+    } else {
+        (OtherTimes::new(), log)
+    };
     Ok(Opened {
         volume,
         at,
         burst_end,
+        other_times,
         log,
     })
 }

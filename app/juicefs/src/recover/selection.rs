@@ -13,6 +13,7 @@ use pitr_volume::keys::Kind;
 use pitr_volume::path::{self, VolumePath};
 use xxhash_rust::xxh3::Xxh3;
 
+use super::absent::OtherTimes;
 use super::list::{Listed, MAX_PATHS, Origin};
 use super::{Event, Problem, Request};
 use crate::diff::Differences;
@@ -23,7 +24,7 @@ use crate::model::tree::{Node, Tree};
 use crate::search::Pattern;
 
 /// Paths that are looked up at a time.
-const BATCH_PATHS: usize = 4096;
+pub(super) const BATCH_PATHS: usize = 4096;
 const MAX_NOTES: usize = 10;
 pub(super) const NOT_FOUND_ADVICE: &str = "write each path from the root of the volume: a mount point in front is recognized only while \
      the volume is mounted there. If the files existed at different times, give `--paths-from` the output of `volumes find`";
@@ -69,9 +70,14 @@ impl Selection {
         self.paths.iter().filter_map(|listed| listed.at)
     }
 
+    /// The paths that have no time of their own.
+    pub(super) fn without_time(&self) -> impl Iterator<Item = &Listed> {
+        self.paths.iter().filter(|listed| listed.at.is_none())
+    }
+
     /// Whether any path, or the pattern alone, has no time of its own.
     pub(super) fn needs_time(&self) -> bool {
-        self.paths.is_empty() || self.paths.iter().any(|listed| listed.at.is_none())
+        self.paths.is_empty() || self.without_time().next().is_some()
     }
 
     pub(super) fn pattern(&self) -> Option<Pattern> {
@@ -88,7 +94,7 @@ impl Selection {
 
     /// Every typed path that those without a time of their own may mean.
     pub(super) fn paths_without_time(&self, mounts: &Mounts) -> Vec<VolumePath> {
-        let listed = self.paths.iter().filter(|listed| listed.at.is_none());
+        let listed = self.without_time();
         let mut paths: BTreeSet<_> = listed.flat_map(|it| mounts.meanings(it)).collect();
         if self.paths.is_empty() {
             paths.extend(self.pattern().as_ref().map(folder_of));
@@ -145,7 +151,7 @@ impl Mounts {
     }
 
     /// The paths in the volume that an entry may mean, the most likely first.
-    fn meanings(&self, listed: &Listed) -> Vec<VolumePath> {
+    pub fn meanings(&self, listed: &Listed) -> Vec<VolumePath> {
         let mut paths = Vec::new();
         for text in &listed.readings {
             let own = VolumePath::parse(text);
@@ -205,12 +211,14 @@ impl Selected {
         log: &Differences,
         tree: &Tree<'_>,
         at: Ts,
+        other_times: &OtherTimes,
         events: &dyn Fn(Event<'_>),
     ) -> Result<Self, Failure> {
         let (selection, latest) = (&request.selection, log.moments()[1]);
         let mut finder = Finder {
             tree,
             at,
+            other_times,
             latest,
             uses_own_times: request.at.is_none(),
             mounts: Mounts::of(&tree.setting_for(latest).await?).await,
@@ -273,6 +281,7 @@ fn nothing_found(selection: &Selection, volume: &str, at: Ts) -> Failure {
 struct Finder<'a> {
     tree: &'a Tree<'a>,
     at: Ts,
+    other_times: &'a OtherTimes,
     latest: Ts,
     uses_own_times: bool,
     mounts: Mounts,
@@ -394,7 +403,9 @@ impl Finder<'_> {
     }
 
     fn time_of(&self, listed: &Listed) -> Ts {
-        listed.at.filter(|_| self.uses_own_times).unwrap_or(self.at)
+        let own = listed.at.filter(|_| self.uses_own_times);
+        own.or_else(|| self.other_times.get(listed).copied())
+            .unwrap_or(self.at)
     }
 
     /// Names the first path that was taken for one in a mount, as an example.
@@ -422,7 +433,7 @@ impl Finder<'_> {
 }
 
 /// Whether it is one of the names that a listing of a mount has besides the files of the volume.
-fn is_internal(listed: &Listed, meanings: &[VolumePath]) -> bool {
+pub(super) fn is_internal(listed: &Listed, meanings: &[VolumePath]) -> bool {
     let is_special = |path: &VolumePath| {
         let bytes = path.as_bytes();
         let name = bytes.strip_prefix(b"/.jfs").or(bytes.strip_prefix(b"/"));
