@@ -18,7 +18,7 @@ from itertools import chain, islice
 
 from harness.txn_client import TxnClient
 from interop.juicefs.logged_volume import LoggedVolume, comparable, read_tree
-from interop.juicefs.user import ROOT_USER, User, pause
+from interop.juicefs.user import ROOT_USER, User
 
 FILES_PER_FOLDER = 1000
 # The log of so many files is large enough for `serve` to sort it.
@@ -109,7 +109,7 @@ def measure_undo(files: int) -> None:
             print(f"{name}, {files} files of {UNDONE_FILE_BYTES >> 10} KiB: {took:.1f} s, {files / took:.0f} files/s", flush=True)
 
         report("cp -a", "cp", "-a", originals, album)
-        pause()
+        volume.pause()
         shutil.rmtree(album)
         volume.logged()
         report("undo of rm -rf", "tikv-pitr", "volumes", "undo", "/album", "--yes", "-s", volume.archive)
@@ -149,7 +149,7 @@ def run(files: int, parts: Collection[str]) -> dict[str, float]:
         created = volume.now()
         volume.place.tikv_pitr("snapshot", "create", "-u", volume.cluster.pd)
         since, seconds = volume.now(), {}
-        pause()
+        volume.pause()
         victims = [inode for inode in inodes if inode % len(folders) == 0][:FILES_PER_FOLDER]
         for inode in victims:
             written = attributes(FILE, 0o755, folders[0], modified=1)

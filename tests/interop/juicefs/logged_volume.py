@@ -141,7 +141,10 @@ class LoggedVolume:
 
     def pause(self, seconds: int = PAUSE_SECONDS) -> None:
         """Separates two things that a person does."""
-        self.cluster.advance(seconds)
+        if isinstance(self.cluster, ManualClockCluster):
+            self.cluster.advance(seconds)
+        else:
+            time.sleep(seconds)
 
     def logged(self) -> int:
         """The present time, once the archive has it. Waiting for that is a pause."""
