@@ -3,15 +3,12 @@
 import os
 import shlex
 import subprocess
-import time
 
 from interop.juicefs.against_accidents import AccidentTest, listed
 from interop.juicefs.logged_volume import read_tree
 from interop.juicefs.user import NOBODY, ROOT_USER, printed_command
 
 FILES = 6
-# Changes of a file that are further apart are separate edits. A longer wait makes no difference.
-EDIT_SECONDS = 2
 
 
 class SuccessiveUndos(AccidentTest):
@@ -28,7 +25,7 @@ class SuccessiveUndos(AccidentTest):
 
     def damage(self, command: str) -> tuple[int, int]:
         """Returns a time before the command, and one after it."""
-        time.sleep(EDIT_SECONDS)
+        self.volume.pause()
         since = self.volume.now()
         self.user.run(f"cd {shlex.quote(str(self.folder))} && {command}")
         return since, self.volume.now()
@@ -89,7 +86,7 @@ class SuccessiveUndos(AccidentTest):
             self.assertEqual(found, {(NOBODY, NOBODY, ("user.tag", b"original"))})
 
         # These are reset in place. A burst begins and ends with a change of permissions, not of extended attributes.
-        time.sleep(EDIT_SECONDS)
+        self.volume.pause()
         since = self.volume.now()
         for path in paths:
             os.chown(path, 1, -1)
