@@ -51,7 +51,10 @@ pub(super) enum Action {
     /// Ask PD for the regions of a range and for the GC safe point; answer with `on_loaded` or `on_too_large`.
     Load(EncodedRange),
     /// Ask PD for the regions that have a peer on the store; answer with `on_listed`.
-    List,
+    List {
+        /// Whether all regions of the task may be listed even after a transient failure.
+        may_scan: bool,
+    },
     /// Ask PD for one region and for the GC safe point; answer with `on_hinted`.
     LoadRegion(u64),
     /// Ask PD for the GC safe point; answer with `on_safe_point`.
@@ -325,8 +328,8 @@ impl Core {
             return self.audit_at(now);
         };
 
-        listings.start(now);
-        self.actions.push_back(Action::List);
+        let may_scan = listings.start(now);
+        self.actions.push_back(Action::List { may_scan });
         self.audit_due = now + self.audit_interval;
     }
 

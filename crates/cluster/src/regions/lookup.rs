@@ -46,6 +46,7 @@ pub(super) async fn list(
     source: Option<StoreRegionsFn>,
     store_id: u64,
     wanted: Arc<[EncodedRange]>,
+    may_scan: bool,
 ) -> Result<Listed, LoadFailed> {
     let empty = || StoreRegionList::new(store_id, wanted.clone());
     let answer = match source {
@@ -54,13 +55,13 @@ pub(super) async fn list(
     };
     let list = match answer {
         Some(Ok(list)) => list,
-        Some(Err(ListError::Transient(text))) => {
+        Some(Err(ListError::Transient(text))) if !may_scan => {
             return Err(LoadFailed {
                 permanent: false,
                 text,
             });
         }
-        Some(Err(ListError::Unsupported(error))) => {
+        Some(Err(error)) => {
             tracing::warn!(%error, "listing all regions of the task instead; allow the sidecar to use PD's HTTP API");
             scan(pd, &wanted, empty()).await.map_err(failed)?
         }

@@ -15,10 +15,10 @@ pub type StoreRegionsFn = Arc<
 /// Why PD did not return the regions of a store.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ListError {
-    /// The response shows that this API is missing or not allowed. Only this justifies a listing of all regions.
+    /// The response shows that this API is missing or not allowed. All regions are listed instead.
     #[error("{0}")]
     Unsupported(String),
-    /// Any other failure. PD may be overloaded, so it must not get more work.
+    /// Any other failure. PD may be overloaded, so all regions are listed only if such failures persist.
     #[error("{0}")]
     Transient(String),
 }

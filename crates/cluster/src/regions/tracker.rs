@@ -188,13 +188,13 @@ impl RegionTracker {
                         }
                     });
                 }
-                Action::List => {
+                Action::List { may_scan } => {
                     let pd = self.pd.clone();
                     let source = self.store_regions.clone();
                     let store_id = self.core.store_id;
                     let wanted = self.core.wanted.clone();
                     self.answers.spawn(async move {
-                        Answer::Listed(list(&pd, source, store_id, wanted).await)
+                        Answer::Listed(list(&pd, source, store_id, wanted, may_scan).await)
                     });
                 }
                 Action::LoadRegion(id) => {

@@ -133,9 +133,34 @@ fn a_listing_that_replaces_loads_is_repeated_when_their_backoff_ends() {
 }
 
 #[test]
+fn each_minute_of_failures_allows_one_listing_of_all_regions() {
+    let mut rig = large();
+    for round in 0..4 {
+        let since = rig.now;
+        loop {
+            fail(&mut rig);
+            let steps = wake(&mut rig).1;
+            if rig.now - since >= Duration::from_secs(60) {
+                assert_eq!(steps, ["list or scan"]);
+                break;
+            }
+            assert_eq!(steps, ["list"]);
+        }
+
+        // Failures before a success do not count.
+        if round == 1 {
+            fail(&mut rig);
+            assert_eq!(wake(&mut rig).1, ["list"]);
+            listed(&mut rig, Vec::new());
+            assert_eq!(wake(&mut rig).1, ["list"]);
+        }
+    }
+}
+
+#[test]
 fn failed_listings_back_off_and_are_reported_until_one_succeeds() {
     let mut rig = large();
-    for least_ms in [500, 1_000, 2_000, 4_000, 8_000, 15_000, 15_000] {
+    for least_ms in [500, 1_000, 2_000, 4_000, 8_000] {
         fail(&mut rig);
         let (wait, steps) = wake(&mut rig);
         assert!((least_ms..=2 * least_ms).contains(&wait.as_millis()));

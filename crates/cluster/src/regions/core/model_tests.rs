@@ -541,7 +541,7 @@ impl World {
             while let Some(action) = self.core.actions.pop_front() {
                 match action {
                     Action::Load(range) => self.loads.push_back(range),
-                    Action::List => panic!("no range here is too large"),
+                    Action::List { .. } => panic!("no range here is too large"),
                     Action::LoadRegion(id) => panic!("nobody gave a hint for region {id}"),
                     Action::StartPolling(_) | Action::StopPolling(_) | Action::Isolate(_) => {
                         panic!("this stream omits no keys")

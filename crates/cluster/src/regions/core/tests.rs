@@ -69,7 +69,8 @@ impl Rig {
         let actions = self.core.actions.drain(..).map(|action| match action {
             Action::Load(range) if range == EncodedRange::ALL => "load all".to_owned(),
             Action::Load(_) => "load".to_owned(),
-            Action::List => "list".to_owned(),
+            Action::List { may_scan: false } => "list".to_owned(),
+            Action::List { may_scan: true } => "list or scan".to_owned(),
             Action::LoadRegion(id) => format!("load region {id}"),
             Action::ReadSafePoint => "read".to_owned(),
             Action::Subscribe(s) => {
