@@ -12,6 +12,7 @@ use pitr_volume::keys::{Kind, TRASH_INODE};
 use pitr_volume::path::VolumePath;
 
 pub use self::pattern::Pattern;
+use crate::bursts::{Earlier, Start};
 use crate::diff::Differences;
 use crate::model::lifetimes::Lifetime;
 use crate::model::lookup::{LastLink, notes_of};
@@ -79,9 +80,19 @@ impl Archived {
         self.starts.first().copied().unwrap_or(self.end)
     }
 
-    /// Whether the archive has or once had changes before the start of a search. The start of a new archive hides none.
-    pub(crate) fn has_history_before(&self, searched: Ts) -> bool {
-        searched > self.first() || !self.source.timeline.info().truncate_safepoint.is_zero()
+    /// Returns the start of a search in `log`. `from`: what was passed to [`Archived::open_since`].
+    pub fn start_of(&self, log: &Differences, from: Ts) -> Start {
+        let at = log.moments()[0];
+        let earlier = if at > from.max(self.first()) {
+            Earlier::Missing
+        } else if at > self.first() {
+            Earlier::Unsearched
+        } else if self.source.timeline.info().truncate_safepoint.is_zero() {
+            Earlier::Unarchived
+        } else {
+            Earlier::Missing
+        };
+        Start { at, earlier }
     }
 
     /// Opens the log from `from` to the end. If that has a gap, it begins after the last one.

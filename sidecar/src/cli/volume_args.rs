@@ -3,6 +3,7 @@
 use pitr_failure::Failure;
 use pitr_foundation::juicefs::range_of;
 use pitr_foundation::time;
+use pitr_juicefs::bursts::Start;
 use pitr_juicefs::diff::Differences;
 use pitr_juicefs::model::volumes;
 use pitr_juicefs::search::Archived;
@@ -62,12 +63,12 @@ pub(super) struct Interval {
 }
 
 impl Interval {
-    /// Returns the name of the volume, and its log.
+    /// Returns the name of the volume, its log, and where that starts.
     pub async fn open(
         &self,
         volume: &ArchivedVolume,
         access: Access,
-    ) -> Result<(String, Differences), Failure> {
+    ) -> Result<(String, Differences, Start), Failure> {
         let from = self.from.as_deref().map(start_point).transpose()?;
         let (name, source) = volume.source(self.to.as_deref()).await?;
         let archived = Archived::read(&source).await?;
@@ -93,7 +94,8 @@ impl Interval {
                 time::line(log.moments()[0])
             ));
         }
-        Ok((name, log))
+        let start = archived.start_of(&log, from);
+        Ok((name, log, start))
     }
 }
 

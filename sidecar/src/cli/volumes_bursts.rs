@@ -6,7 +6,7 @@ use std::slice;
 use pitr_failure::{Code, Exit, Failure, command};
 use pitr_format::Ts;
 use pitr_foundation::time;
-use pitr_juicefs::bursts::{self, Burst, Choice, Removal};
+use pitr_juicefs::bursts::{self, Burst, Choice, Removal, Start};
 use pitr_juicefs::diff::Differences;
 use pitr_juicefs::model::spelling::Speller;
 use pitr_juicefs::model::tree::Tree;
@@ -110,13 +110,21 @@ pub(super) async fn run(
     interval: &Interval,
     archived: &ArchivedVolume,
 ) -> Outcome {
-    let (volume, log) = interval.open(archived, Access::Scan).await?;
-    let listing = Box::pin(list(&log, &volume, path, limit, archived.output.json));
+    let (volume, log, start) = interval.open(archived, Access::Scan).await?;
+    let listing = Box::pin(list(
+        &log,
+        start,
+        &volume,
+        path,
+        limit,
+        archived.output.json,
+    ));
     log.data().while_read(listing).await
 }
 
 async fn list(
     log: &Differences,
+    start: Start,
     volume: &str,
     path: &VolumePath,
     limit: usize,
@@ -150,7 +158,7 @@ async fn list(
     ranked.sort_by_key(|(burst, _)| burst.first);
     let mut doubts = Vec::new();
     for (burst, rank) in ranked {
-        let shown = show(burst, rank, volume, &paths, &mut speller).await?;
+        let shown = show(burst, rank, start, volume, &paths, &mut speller).await?;
         doubts.extend(burst.pause_warning().map(|it| (it, shown.parts.clone())));
         out.print(&Line::Burst(Box::new(shown)))?;
     }
@@ -171,10 +179,9 @@ async fn list(
             ));
         }
     }
-    if found.iter().any(|burst| burst.was_in_progress) {
-        output::say(
-            "warning: a burst may have started before the search: specify an earlier `--since`",
-        );
+    if found.iter().any(|burst| start.may_cut(burst)) {
+        let (warning, advice) = (start.warning("a burst"), start.advice());
+        output::say(&format!("warning: {warning}; {advice}"));
     }
     if found.iter().any(|burst| burst.may_continue) {
         output::say(
@@ -196,6 +203,7 @@ async fn list(
 async fn show(
     burst: &Burst,
     rank: usize,
+    start: Start,
     volume: &str,
     searched: &[VolumePath],
     speller: &mut Speller<'_>,
@@ -238,7 +246,7 @@ async fn show(
         added: counts.added.into(),
         examples,
         is_routine: burst.is_routine,
-        may_be_incomplete: burst.was_in_progress || burst.may_continue,
+        may_be_incomplete: start.may_cut(burst) || burst.may_continue,
         command,
         parts,
         summary: counts.to_string(),

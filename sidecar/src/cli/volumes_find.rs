@@ -61,7 +61,7 @@ pub(super) struct Line {
 /// Runs the command.
 pub async fn run(args: Args) -> Outcome {
     let pattern = Pattern::new(&args.pattern, args.ignore_case);
-    let (volume, log) = args.interval.open(&args.volume, Access::Scan).await?;
+    let (volume, log, _) = args.interval.open(&args.volume, Access::Scan).await?;
     let [from, to] = log.moments();
     let (bar, mut out) = (
         progress::counter("names searched"),

@@ -81,7 +81,7 @@ pub async fn run(args: Args) -> Outcome {
             ),
         );
     }
-    let (volume, log) = args.interval.open(&args.volume, Access::Lookups).await?;
+    let (volume, log, _) = args.interval.open(&args.volume, Access::Lookups).await?;
     let (mut bucket, mut out) = (
         Some(args.bucket.options()),
         Lines::new(args.volume.output.json),

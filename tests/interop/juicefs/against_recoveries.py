@@ -178,6 +178,20 @@ class Times(unittest.TestCase):
         self.volume.run("log", "truncate", "--until", self.volume.logged(), "--yes")
         shutil.rmtree(self.folder)
         self.assertIn("may have started before", self.recover("--to", self.copy))
+        listed = self.volume.run("volumes", "history", "/a", "--bursts")
+        self.assertRegex(listed.stderr, "may have started before .* the archive lacks the changes")
+        bursts = [line for line in self.volume.lines("volumes", "history", "/a", "--bursts") if line["kind"] == "burst"]
+        self.assertEqual([burst["may_be_incomplete"] for burst in bursts], [True])
+
+    def test_a_deletion_that_began_before_since_gets_a_warning(self) -> None:
+        self.fill()
+        (self.folder / "1").unlink()
+        since = self.volume.logged()
+        self.volume.pause()
+        shutil.rmtree(self.folder)
+        self.volume.logged()
+        listed = self.volume.run("volumes", "history", "/a", "--bursts", "--since", since)
+        self.assertRegex(listed.stderr, "may have started before .* specify an earlier `--since`")
 
 
 class LargeFolder(unittest.TestCase):

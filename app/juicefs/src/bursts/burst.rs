@@ -33,10 +33,10 @@ pub struct Burst {
     pub is_routine: bool,
     /// What became of a searched path itself, if the burst took it away.
     pub removal: Option<Removal>,
-    /// It began soon after the start of the search, and harmed files that are older.
+    /// It began soon after the start of the search, and harmed files that are older. See [`Start::may_cut`](super::Start::may_cut).
     pub may_begin_before: bool,
     /// It follows the start of the search as closely as its changes follow each other.
-    pub was_in_progress: bool,
+    pub(crate) was_in_progress: bool,
     /// The same for the end of the search.
     pub may_continue: bool,
     /// It may instead be two parts with different causes. Each pair is divided at another pause, the longest first.

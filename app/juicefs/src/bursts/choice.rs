@@ -12,7 +12,7 @@ use pitr_volume::path::VolumePath;
 use super::activity::PAUSE;
 use super::groups::MAX_PAUSE;
 use super::places::are_related;
-use super::{Burst, Removal, find, stored_paths};
+use super::{Burst, Removal, Start, find, stored_paths};
 use crate::diff::Differences;
 use crate::model::forest::folders_above;
 use crate::search::{Archived, Match, Pattern};
@@ -92,9 +92,7 @@ pub async fn choose_matching(
             }
             (Err(failure), _) => return Err(failure),
         };
-        // In a new archive, every burst is close to the start.
-        let has_lost_history = archived.has_history_before(searched);
-        let Some(mut choice) = Choice::among(found, [searched, end], has_lost_history) else {
+        let Some(mut choice) = Choice::among(found, archived.start_of(&log, from), end) else {
             if can_widen {
                 from = first;
                 continue;
@@ -203,22 +201,15 @@ async fn matches_in(
 }
 
 impl Choice {
-    /// `found`: the bursts of a period, the most likely accident first. `has_lost_history`: the volume was changed before it.
-    pub(crate) fn among(
-        mut found: Vec<Burst>,
-        [from, to]: [Ts; 2],
-        has_lost_history: bool,
-    ) -> Option<Self> {
+    /// `found`: the bursts of a search that ends at `to`, the most likely accident first.
+    pub(crate) fn among(mut found: Vec<Burst>, start: Start, to: Ts) -> Option<Self> {
         if found.is_empty() {
             return None;
         }
         let burst = found.remove(0);
         let mut warnings = Vec::new();
-        if burst.was_in_progress || (burst.may_begin_before && has_lost_history) {
-            warnings.push(format!(
-                "the changes may have started before {}, the start of the search: files may be missing",
-                time::line(from)
-            ));
+        if start.may_cut(&burst) {
+            warnings.push(start.warning("the changes"));
         }
         if burst.may_continue {
             warnings.push(format!(
@@ -268,7 +259,7 @@ impl Choice {
         }
         found.sort_by_key(|other| other.first);
 
-        let since = time::show(from).to_second();
+        let since = time::show(start.at).to_second();
         let reason = if found.is_empty() && burst.is_routine {
             format!("it is the only burst since {since}")
         } else if !burst.is_routine && found.iter().all(|other| other.is_routine) {

@@ -10,6 +10,7 @@
 //! | `groups` | the losses that belong together |
 //! | `additions` | what a group has added |
 //! | `detect` | ranks the groups, and describes each as a [`Burst`] |
+//! | `start` | whether a burst may have begun before the search |
 //! | `choice` | the burst that is taken for the accident |
 //! | `deletions` | the same among deletions only, for `diff --deleted` |
 //! | `own_losses` | the burst of each path that was lost at another time |
@@ -31,6 +32,7 @@ mod naming;
 mod own_losses;
 mod places;
 mod read;
+mod start;
 #[cfg(test)]
 mod tests;
 
@@ -43,6 +45,7 @@ pub use self::choice::{Choice, choose, choose_matching};
 pub use self::deletions::{Deletions, find_deletions};
 pub use self::histogram::{Bar, histogram};
 pub(crate) use self::own_losses::{OwnLosses, own_losses};
+pub use self::start::{Earlier, Start};
 use crate::diff::Differences;
 use crate::model::lookup::LastLink;
 use crate::model::tree::Tree;

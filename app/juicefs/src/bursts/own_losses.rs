@@ -8,8 +8,8 @@ use pitr_foundation::plural::counted;
 use pitr_foundation::time;
 use pitr_volume::keys::Kind;
 
-use super::Burst;
 use super::choice::MAX_ALTERNATIVES;
+use super::{Burst, Start};
 use crate::model::forest::folders_above;
 use crate::model::lifetimes::Lifetime;
 
@@ -27,7 +27,7 @@ pub(crate) struct OwnLosses {
 /// `found`: the bursts of the paths of `lost`, the most likely accident first.
 ///
 /// The end of a lifetime is too late: a folder was emptied by then, and a file may have been encrypted before it was renamed.
-pub(crate) fn own_losses(found: &[Burst], lost: &[Lifetime]) -> OwnLosses {
+pub(crate) fn own_losses(found: &[Burst], lost: &[Lifetime], start: Start) -> OwnLosses {
     let mut result = OwnLosses::default();
     // The first path and the number of paths of each burst, and the pairs of bursts that have a warning.
     let (mut used, mut doubted) = (BTreeMap::new(), HashSet::new());
@@ -66,10 +66,10 @@ pub(crate) fn own_losses(found: &[Burst], lost: &[Lifetime]) -> OwnLosses {
     }
     for (position, (path, count)) in used {
         let burst = &found[position];
-        if burst.was_in_progress {
-            result.warnings.push(format!(
-                "the loss of {path} may have started before the archive: files may be missing"
-            ));
+        if start.may_cut(burst) {
+            result
+                .warnings
+                .push(start.warning(&format!("the loss of {path}")));
         }
         if result.notes.len() < MAX_ALTERNATIVES {
             result.notes.push(format!(

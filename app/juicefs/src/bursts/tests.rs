@@ -10,7 +10,7 @@ use pitr_volume::path::VolumePath;
 use super::changes::Changes;
 use super::choice::paths_of_other_times;
 use super::collector::{Collector, Purpose};
-use super::{Amount, Burst, Choice, Removal, detect, histogram, own_losses};
+use super::{Amount, Burst, Choice, Earlier, Removal, Start, detect, histogram, own_losses};
 use crate::model::lifetimes::Lifetime;
 
 const FILE: u8 = 1;
@@ -255,7 +255,8 @@ impl Volume {
     }
 
     fn choice(&self, path: &str) -> Choice {
-        Choice::among(self.bursts(path), self.period(), false).unwrap()
+        let [from, to] = self.period();
+        Choice::among(self.bursts(path), new_archive(from), to).unwrap()
     }
 
     /// Returns the first and last commit of some work.
@@ -378,6 +379,11 @@ impl Volume {
             self.sync("/photos/2/foreign.jpg");
         }
     }
+}
+
+fn new_archive(at: Ts) -> Start {
+    let earlier = Earlier::Unarchived;
+    Start { at, earlier }
 }
 
 fn slice(position: u32, id: u64, bytes: u32) -> Vec<u8> {
@@ -645,12 +651,46 @@ fn a_burst_that_touches_an_end_of_the_search_gets_a_warning() {
         ([middle, to], "started before"),
         ([from, middle], "continue after"),
     ] {
-        let choice = Choice::among(volume.bursts_between("/photos", period), period, false);
+        let found = volume.bursts_between("/photos", period);
+        let choice = Choice::among(found, new_archive(period[0]), period[1]);
         let warnings = choice.unwrap().warnings;
         assert!(
             warnings.len() == 1 && warnings[0].contains(warning),
             "{warnings:?}"
         );
+    }
+}
+
+#[test]
+fn a_burst_that_stalled_at_the_start_of_the_search_is_cut_unless_the_archive_is_new() {
+    let mut volume = Volume::with_photos(5, 12);
+    volume.wait(DAY_MS);
+    volume.remove_all("/photos/0");
+    let at = volume.now();
+    volume.wait(20_000);
+    volume.remove_all("/photos");
+    let to = volume.period()[1];
+    let found = volume.bursts_between("/photos", [at, to]);
+    let lost = [Lifetime {
+        path: VolumePath::parse(b"/photos"),
+        kind: Kind::Folder,
+        inode: volume.paths["/photos"],
+        from: at,
+        until: volume.now(),
+    }];
+    for (earlier, is_cut, can_widen) in [
+        (Earlier::Unarchived, false, false),
+        (Earlier::Unsearched, true, true),
+        (Earlier::Missing, true, false),
+    ] {
+        let start = Start { at, earlier };
+        assert_eq!(start.may_cut(&found[0]), is_cut, "{earlier:?}");
+        assert_eq!(start.advice().contains("--since"), can_widen, "{earlier:?}");
+        let choice = Choice::among(found.clone(), start, to).unwrap();
+        for warnings in [choice.warnings, own_losses(&found, &lost, start).warnings] {
+            let warns = warnings.iter().any(|it| it.contains("started before"));
+            assert_eq!(warns, is_cut, "{earlier:?}: {warnings:?}");
+        }
     }
 }
 
@@ -847,9 +887,10 @@ fn each_lost_path_gets_the_time_before_its_own_burst() {
         lifetime("/plan.txt", Kind::File, deleted),
     ];
     let paths = lost.clone().map(|it| it.path);
-    let losses = own_losses(&volume.bursts_of(&paths, volume.period()), &lost);
+    let start = new_archive(volume.period()[0]);
+    let losses = own_losses(&volume.bursts_of(&paths, volume.period()), &lost, start);
     assert_eq!(losses.times, [Some(emptied.prev()), Some(deleted.prev())]);
     assert_eq!((losses.notes.len(), losses.warnings.len()), (2, 1));
     assert!(losses.warnings[0].starts_with("/photos"), "{losses:?}");
-    assert_eq!(own_losses(&[], &lost).times, [None, None]);
+    assert_eq!(own_losses(&[], &lost, start).times, [None, None]);
 }

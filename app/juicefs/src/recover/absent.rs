@@ -12,7 +12,7 @@ use pitr_volume::path::VolumePath;
 use super::list::Listed;
 use super::selection::{BATCH_PATHS, Mounts, is_internal};
 use super::{Event, Request};
-use crate::bursts::{self, OwnLosses};
+use crate::bursts::{self, OwnLosses, Start};
 use crate::diff::Differences;
 use crate::model::lifetimes::Lifetime;
 use crate::model::lookup::LastLink;
@@ -40,9 +40,11 @@ pub(super) async fn search(
         return Ok((OtherTimes::new(), log));
     }
     let searching = async {
-        let longer = open_longer(request, source, &log).await?;
+        let archived = Archived::read(source).await?;
+        let longer = open_longer(request, &archived, &log).await?;
         let searched = longer.as_ref().unwrap_or(&log);
-        let finding = find_losses(searched, volume, at, &absent);
+        let start = archived.start_of(searched, archived.first());
+        let finding = find_losses(searched, start, volume, at, &absent);
         let (listed, losses) = searched.data().while_read(finding).await?;
         Ok::<_, Failure>((listed, losses, longer))
     };
@@ -120,11 +122,10 @@ async fn has_any(
 /// Opens the log as far back as the volume has no gap; `None` if that adds nothing to `log`.
 async fn open_longer(
     request: &Request,
-    source: &LogSource,
+    archived: &Archived,
     log: &Differences,
 ) -> Result<Option<Differences>, Failure> {
-    let ([from, to], archived) = (log.moments(), Archived::read(source).await?);
-    let first = archived.first();
+    let ([from, to], first) = (log.moments(), archived.first());
     if first >= from || archived.end < to {
         return Ok(None);
     }
@@ -135,6 +136,7 @@ async fn open_longer(
 /// Returns the paths that have ended in the time of the log, in the order of [`OwnLosses::times`].
 async fn find_losses(
     log: &Differences,
+    start: Start,
     volume: &str,
     at: Ts,
     absent: &[Absent<'_>],
@@ -163,5 +165,5 @@ async fn find_losses(
     paths.sort();
     paths.dedup();
     let found = Box::pin(bursts::find(log, volume, &paths)).await?;
-    Ok((ended, bursts::own_losses(&found, &lost)))
+    Ok((ended, bursts::own_losses(&found, &lost, start)))
 }

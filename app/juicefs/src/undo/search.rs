@@ -12,7 +12,7 @@ use pitr_timeline::{LogSource, Warning, When};
 
 use super::Request;
 use super::journal::{Target, Undo};
-use crate::bursts::{self, Burst, Choice};
+use crate::bursts::{self, Burst, Choice, Start};
 use crate::diff::Differences;
 use crate::search::Archived;
 
@@ -35,9 +35,8 @@ pub(super) struct Search<'a> {
 /// What the archive has of a period.
 #[derive(Clone, Copy)]
 struct Searched {
-    period: [Ts; 2],
-    /// The search began later than it should, because of a gap or a truncation.
-    has_lost_history: bool,
+    start: Start,
+    end: Ts,
     /// It has skipped a restorable period before a gap.
     is_after_gap: bool,
 }
@@ -176,19 +175,21 @@ impl Search<'_> {
             return Err(self.nothing_found());
         }
         let (mut found, searched) = self.find(period).await?;
+        // Exact times ask for this part of a burst, whatever surrounds it.
         for burst in found
             .iter_mut()
             .filter(|it| [it.before(), it.last] == period)
         {
-            (burst.was_in_progress, burst.may_continue) = (false, false);
+            (burst.may_begin_before, burst.was_in_progress) = (false, false);
+            burst.may_continue = false;
         }
         let mut choice = exactly(found.clone(), period, searched)
-            .or_else(|| Choice::among(found, searched.period, searched.has_lost_history))
+            .or_else(|| Choice::among(found, searched.start, searched.end))
             .ok_or_else(|| self.nothing_found())?;
-        if searched.is_after_gap || (searched.period[0] > since && !since.is_zero()) {
+        if searched.is_after_gap || (searched.start.at > since && !since.is_zero()) {
             choice.warnings.push(format!(
                 "only the time since {} was searched, because the archive lacks the changes before it",
-                time::line(searched.period[0])
+                time::line(searched.start.at)
             ));
         }
         Ok(choice)
@@ -230,8 +231,8 @@ impl Search<'_> {
         };
         let period = log.moments();
         let searched = Searched {
-            period,
-            has_lost_history: period[0] > since && archived.has_history_before(period[0]),
+            start: archived.start_of(&log, from),
+            end: period[1],
             is_after_gap: period[0] > from,
         };
         Ok((log.data().while_read(searching).await?, searched))
@@ -294,6 +295,6 @@ fn exactly(mut found: Vec<Burst>, period: [Ts; 2], searched: Searched) -> Option
     found.insert(0, burst);
     Some(Choice {
         reason: "it matches `--since` and `--until`".to_owned(),
-        ..Choice::among(found, searched.period, searched.has_lost_history)?
+        ..Choice::among(found, searched.start, searched.end)?
     })
 }

@@ -4,7 +4,7 @@ use pitr_failure::Failure;
 use pitr_format::Ts;
 use pitr_foundation::juicefs::range_of;
 use pitr_foundation::time::Point;
-use pitr_juicefs::bursts::{self, Burst};
+use pitr_juicefs::bursts::{self, Burst, Earlier, Start};
 use pitr_juicefs::contents::check::BucketOptions;
 use pitr_juicefs::search::Archived;
 use pitr_juicefs::undo::{self, AffectedFile, FileState, Preview};
@@ -87,7 +87,7 @@ impl World {
     pub(crate) async fn read_volume(&self, query: Query) -> Result<Reply, Violation> {
         let answer = match query {
             Query::Bursts => match Box::pin(self.list_bursts()).await {
-                Ok((found, searched)) => Ok(self.judge_bursts(&found, searched)?),
+                Ok((found, start, end)) => Ok(self.judge_bursts(&found, start, end)?),
                 Err(failure) => Err(failure),
             },
             Query::Undo(times) => match Box::pin(self.preview_undo(times)).await {
@@ -119,8 +119,8 @@ impl World {
         }
     }
 
-    /// As `volumes history --bursts`. Also returns the period that was searched.
-    async fn list_bursts(&self) -> Result<(Vec<Burst>, [Ts; 2]), Failure> {
+    /// As `volumes history --bursts`. Also returns the start and the end of the search.
+    async fn list_bursts(&self) -> Result<(Vec<Burst>, Start, Ts), Failure> {
         let mut source = LogSource::whole(self.timeline(self.shared()).await?);
         source.keys = KeySelection::of(vec![range_of(VOLUME)]);
         let (archived, options) = (Archived::read(&source).await?, self.volume_options());
@@ -130,7 +130,8 @@ impl World {
             bursts::find(&log, VOLUME, &paths).await
         });
         let found = log.data().while_read(searching).await?;
-        Ok((found, log.moments()))
+        let start = archived.start_of(&log, archived.first());
+        Ok((found, start, log.moments()[1]))
     }
 
     /// `None` if there is no burst whose times could be given.
@@ -140,7 +141,7 @@ impl World {
             UndoTimes::None => (None, None),
             UndoTimes::UntilLatest => (None, Some(Point::Latest)),
             UndoTimes::Listed => {
-                let (found, _) = Box::pin(self.list_bursts()).await?;
+                let (found, ..) = Box::pin(self.list_bursts()).await?;
                 let Some(burst) = found.first() else {
                     return Ok(None);
                 };
@@ -175,8 +176,15 @@ impl World {
     }
 
     /// The bursts are exactly the model's events in the searched period, and one that began earlier is marked.
-    fn judge_bursts(&self, found: &[Burst], searched: [Ts; 2]) -> Result<Quality, Violation> {
-        self.check_end_of_search(searched[1])?;
+    fn judge_bursts(&self, found: &[Burst], start: Start, end: Ts) -> Result<Quality, Violation> {
+        self.check_end_of_search(end)?;
+        if start.earlier == Earlier::Unsearched {
+            return Invariant::RightOrRefused.violated(format!(
+                "all of the archive was searched, but the advice is: {}",
+                start.advice()
+            ));
+        }
+        let searched = [start.at, end];
         let describe = |burst: &Burst| {
             let inodes = Vec::from_iter(FILES.filter(|inode| burst.includes(*inode)));
             (burst.first, burst.last, burst.names, inodes)
@@ -196,16 +204,21 @@ impl World {
             ));
         }
 
-        if within(&volume.accident, [Ts::ZERO, searched[0]]).is_empty() {
+        let Some(missed) = within(&volume.accident, [Ts::ZERO, start.at])
+            .first()
+            .copied()
+        else {
             return Ok(Quality::Exact);
-        }
+        };
         if self.must_find_accident() {
             return Invariant::NoFalseAlarm.violated(format!(
                 "only {searched:?} was searched, although the archive has the whole accident"
             ));
         }
         let is_unmarked = |burst: &&Burst| {
-            volume.accident.iter().any(|edit| edit.at == burst.first) && !burst.may_begin_before
+            volume.accident.iter().any(|edit| edit.at == burst.first)
+                && !start.may_cut(burst)
+                && (!burst.may_begin_before || self.was_protected_before(missed.at))
         };
         match found.iter().find(is_unmarked) {
             Some(burst) => Invariant::RightOrRefused
