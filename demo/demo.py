@@ -76,7 +76,9 @@ def run(place, args, cluster=Cluster):
     sidecar.show()
     digest_before = source.scan_digest(ts)
     say("source scanned at T")
-    volume.webdav(write_and_delete_reports)
+    volume.webdav(write_reports)
+    before_accident = sidecar.now()
+    volume.webdav(lambda dav: dav.must("DELETE", "reports"))
     sidecar.wait_checkpoint(sidecar.now())
     say("a folder is written, and deleted by accident")
     sidecar.stop()
@@ -96,21 +98,22 @@ def run(place, args, cluster=Cluster):
     say(f"juicefs dump: FSTree {'equal' if same_tree else 'DIFFERS'}")
     say(f"scan digest at T: source {digest_before}, target {digest_after}")
     verify(place, archive)
-    recover(place, f"local://{archive}")
+    recover(place, f"local://{archive}", before_accident)
     return same_tree and same_scan, archive, ts
 
 
-def write_and_delete_reports(dav):
+def write_reports(dav):
     dav.must("MKCOL", "reports")
     for name, contents in REPORTS.items():
         dav.must("PUT", f"reports/{name}", contents)
-    dav.must("DELETE", "reports")
 
 
-def recover(place, archive):
-    """Finds the deleted folder in the archive and copies it, without any cluster."""
+def recover(place, archive, at):
+    """Copies the deleted folder from the archive, without any cluster.
+
+    Without `--at` the command finds the time itself, but a stalled machine can make the deletion look like two."""
     folder = place.path("recovered")
-    say(place.tikv_pitr("volumes", "recover", "/reports", "--to", folder, "-s", archive, "--juicefs", JUICEFS).strip())
+    say(place.tikv_pitr("volumes", "recover", "/reports", "--at", at, "--to", folder, "-s", archive, "--juicefs", JUICEFS).strip())
     if {file.name: file.read_bytes() for file in folder.iterdir()} != REPORTS:
         raise Failure("the recovered files differ from the deleted ones")
 

@@ -4,7 +4,8 @@ import json
 import tempfile
 import unittest
 
-from harness.parts import Cluster, Sidecar, Volume
+from harness.manual_clock import PAUSE_SECONDS, ManualClockCluster
+from harness.parts import Sidecar, Volume
 from harness.workplace import Workplace
 
 
@@ -39,7 +40,7 @@ class Diff(unittest.TestCase):
         with tempfile.TemporaryDirectory(prefix="tikv-pitr-diff-") as folder:
             place = Workplace(folder)
             self.addCleanup(place.stop_all)
-            source = Cluster(place, "source").start()
+            source = ManualClockCluster(place, "source").start()
             archive = f"local://{place.path('archive')}"
             sidecar = Sidecar(place, source, archive)
             sidecar.log_start()
@@ -64,7 +65,9 @@ class Diff(unittest.TestCase):
                 dav.must("DELETE", "lost")
 
             start, before = moment("before")
+            source.advance(PAUSE_SECONDS)
             volume.webdav(change)
+            source.advance(PAUSE_SECONDS)
             end, after = moment("after")
             sidecar.wait_checkpoint(end)
 

@@ -10,21 +10,16 @@ import stat
 import subprocess
 import tempfile
 import time
-import urllib.request
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
+from harness.manual_clock import PAUSE_SECONDS, ManualClockCluster
 from harness.parts import Cluster, Sidecar, View, Volume
-from harness.ports import free_port
 from harness.txn_client import TxnClient
-from harness.workplace import ANSWER_SECONDS, JUICEFS, TARGET, Workplace, wait_until
+from harness.workplace import JUICEFS, TARGET, Workplace, wait_until
 from interop.storages.bucket_volumes import Mount
 
 TYPES = {stat.S_IFREG: "file", stat.S_IFDIR: "folder", stat.S_IFLNK: "link"}
-# More than the pause that ends a burst.
-PAUSE_SECONDS = 2
-# An object that is newer than its commit counts as replaced, so the machine's clock must never overtake that of the cluster.
-CLOCK_LEAD_SECONDS = 24 * 3600
 
 
 class Entry(NamedTuple):
@@ -86,19 +81,6 @@ def wait_sorted(archive: pathlib.Path, at: int) -> None:
     """Waits until `serve` has sorted the log up to a point in time."""
     folder = archive / "tikv-pitr/sorted"
     wait_until("the log is sorted", 600, lambda: any(int(part.name.split("-")[1], 16) >= at for part in folder.glob("*/*.log")))
-
-
-class ManualClockCluster(Cluster):
-    """Time passes in its timestamps only with `advance`."""
-
-    def __init__(self, place: Workplace, name: str) -> None:
-        super().__init__(place, name)
-        self.admin, start_ms = f"127.0.0.1:{free_port()}", int(time.time() + CLOCK_LEAD_SECONDS) * 1000
-        self.playground_flags = "--admin-addr", self.admin, "--manual-clock", start_ms, "--resolved-ts-interval", 200
-
-    def advance(self, seconds: int) -> None:
-        request = urllib.request.Request(f"http://{self.admin}/clock/advance/{seconds * 1000}", method="POST")
-        urllib.request.urlopen(request, timeout=ANSWER_SECONDS).close()
 
 
 class LoggedVolume:

@@ -13,6 +13,7 @@ import threading
 import time
 import unittest
 
+from harness.manual_clock import PAUSE_SECONDS, ManualClockCluster
 from harness.parts import View
 from harness.workplace import JUICEFS, ROOT, TARGET, say, wait_until
 from interop.storages.bucket_volumes import VolumeTest, digests
@@ -186,6 +187,7 @@ class DeletedFolders(VolumeTest):
 
 class Manual(VolumeTest):
     NAME = "vol"
+    CLUSTER = ManualClockCluster
 
     def test_the_steps_of_the_manual_bring_a_folder_back_also_when_its_contents_were_deleted(self):
         guides = ROOT / "docs" / "guides"
@@ -220,7 +222,9 @@ class Manual(VolumeTest):
             names["/mnt/vol"], photos = self.live.path, self.live / "photos"
             # The archive is younger than two hours.
             names["-2h"] = self.sidecar.now()
+            self.source.advance(PAUSE_SECONDS)
             self.place.run("rm", "-rf", photos)
+            self.source.advance(PAUSE_SECONDS)
             self.collect_garbage()
             self.sidecar.wait_checkpoint(self.sidecar.now())
             moment = re.search(r"view --at (\d+)", run(diff))[1]

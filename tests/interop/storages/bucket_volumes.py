@@ -85,6 +85,7 @@ class VolumeTest(unittest.TestCase):
 
     peer = "minio"
     NAME = "photos"
+    CLUSTER: type[Cluster] = Cluster
 
     def setUp(self):
         folder = tempfile.mkdtemp(prefix="tikv-pitr-folders-")
@@ -93,7 +94,7 @@ class VolumeTest(unittest.TestCase):
         self.addCleanup(self.place.stop_all)
         self.minio = Minio(self.place).start()
         self.minio.keep_deleted()
-        self.source = Cluster(self.place, "source").start()
+        self.source = self.CLUSTER(self.place, "source").start()
         self.archive = f"local://{self.place.path('archive')}"
         self.sidecar = Sidecar(self.place, self.source, self.archive)
         self.sidecar.log_start()

@@ -10,6 +10,7 @@ from interop.launchers.tikv_stores import version
 from interop.tikv.against_tikv import WithTikv
 
 FILES = {f"photo-{number}": b"pixels %d" % number * 100 for number in range(10)}
+PLAN = b"the plan"
 
 
 class OneCommand(WithTikv):
@@ -25,18 +26,23 @@ class OneCommand(WithTikv):
         volume, self.url = Volume(self.place, self.fleet, "vol"), self.archive("archive")
         volume.format()
         volume.webdav(lambda dav: [dav.must("MKCOL", "photos"), *(dav.must("PUT", f"photos/{name}", data) for name, data in FILES.items())])
+        volume.webdav(lambda dav: dav.must("PUT", "plan.txt", PLAN))
 
         self.serve()
         wait_until("the first snapshot", 120, lambda: list(self.place.path("archive/bases").glob("*/backupmeta")))
         end(self.process, signal.SIGKILL)
         self.serve()
-        volume.webdav(lambda dav: dav.must("DELETE", "photos"))
+        before = self.client.now()
+        volume.webdav(lambda dav: [dav.must("DELETE", "photos"), dav.must("DELETE", "plan.txt")])
         ts = self.wait_logged("pitr", seconds=300)
 
         self.assertEqual(json.loads(self.place.tikv_pitr("gaps", "-s", self.url, "--json"))["completeness"], "proven")
         self.restores_equal("archive", ts)
-        folder = self.place.path("recovered")
-        self.place.tikv_pitr("volumes", "recover", "/photos", "--to", folder, "-s", self.url, "--juicefs", JUICEFS)
+        # A real PD has no manual clock, and a stall can divide a burst. Only the time of a single commit is left to the command.
+        plan, folder = self.place.path("plan.txt"), self.place.path("recovered")
+        self.place.tikv_pitr("volumes", "recover", "/plan.txt", "--to", plan, "-s", self.url, "--juicefs", JUICEFS)
+        self.assertEqual(plan.read_bytes(), PLAN)
+        self.place.tikv_pitr("volumes", "recover", "/photos", "--at", before, "--to", folder, "-s", self.url, "--juicefs", JUICEFS)
         self.assertEqual({file.name: file.read_bytes() for file in folder.iterdir()}, FILES)
 
 
