@@ -138,10 +138,13 @@ class Cases:
         self.steady(usage, "cdc", self.settings.flush_seconds, self.settings.write_rate)
 
     def snapshot(self, usage: Usage) -> None:
+        """Without the coordinator: `idle` has its steady cost, which would be multiplied here by a duration that grows too."""
         self.protect("builtin")
+        self.cluster.stop("coordinator")
+        self.source = None
         self.cluster.send({"lock": max(1, int(self.settings.regions * LOCKED_SHARE))})
         try:
-            with self.measure(usage):
+            with self.cluster.measure(usage):
                 self.cluster.run("snapshot", "create")
         finally:
             self.cluster.send({"lock": 0})
