@@ -43,6 +43,7 @@ pub mod restore_time;
 mod rounded;
 pub mod running;
 pub mod snapshot_folders;
+pub mod states;
 pub mod summary;
 pub mod time_gate;
 pub mod truncation_point;

@@ -1,0 +1,248 @@
+//! The content of the index of long-term states, and the rules for changing it. No I/O.
+//!
+//! A folder is first `unfinished`, then a state, and then `retired`. Only files in retired folders are ever deleted, so a lost index
+//! deletes nothing. All changes can be repeated on their own result.
+
+use std::collections::BTreeMap;
+
+use pitr_archive::Archive;
+use pitr_format::Ts;
+use serde::{Deserialize, Serialize};
+
+use super::policy::{KeepPolicy, Period, Unit};
+use super::ts_number;
+
+/// The policy and the states of an archive.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Index {
+    /// Zero if the archive has no index.
+    pub generation: u64,
+    /// Applies until a command changes it.
+    pub policy: KeepPolicy,
+    /// Oldest first.
+    pub states: Vec<State>,
+    /// The folders that are being written, with the TSO of the local clock when each began.
+    pub unfinished: BTreeMap<String, u64>,
+    /// The folders that are no longer states, with the size of their remaining files. States may still use those.
+    pub retired: BTreeMap<String, u64>,
+}
+
+/// A snapshot that needs no log.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct State {
+    /// Its point in time.
+    #[serde(with = "ts_number")]
+    pub at: Ts,
+    /// Its folder, which identifies it in the archive and in its copies.
+    pub folder: String,
+    /// The [digest](pitr_format::catalog::digest) of its file list.
+    pub list_digest: String,
+    /// The content of its head.
+    pub head: String,
+    /// The name of the claim under which the log of its time was written.
+    pub term: Option<u64>,
+    /// The periods that it represents, whether or not the policy retains them.
+    pub periods: Vec<Period>,
+    /// The names that users have given it.
+    pub names: Vec<Name>,
+    /// The digest of its keys and values, as `verify scan` shows it.
+    pub scan_digest: String,
+    /// The size of all its files.
+    pub bytes: u64,
+    /// The size of the files in its own folder.
+    pub new_bytes: u64,
+    /// Whether it contains the metadata of a JuiceFS volume.
+    pub has_volumes: bool,
+    /// When all its files were last read, by the local clock.
+    #[serde(with = "ts_number")]
+    pub verified: Ts,
+    /// An object that it needs and that was found to be damaged.
+    pub damage: Option<StateDamage>,
+    /// Why it may differ from the cluster, if the verdict on its time has changed since it was created.
+    pub doubt: Option<String>,
+}
+
+/// A name from `keep NAME --only`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Name {
+    /// What `--at` accepts.
+    pub name: String,
+    /// The TSO from which the name no longer retains the state.
+    pub expires: Option<u64>,
+}
+
+/// A missing or damaged object.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StateDamage {
+    /// Its path.
+    pub object: String,
+    /// What is wrong.
+    pub what: String,
+}
+
+impl State {
+    /// Whether it belongs to a history that a take-over has discarded, or that follows the end of a closed archive.
+    pub fn is_discarded(&self, archive: &Archive) -> bool {
+        let discarded = &archive.catalog().moved_out.claims;
+        self.term.is_some_and(|term| discarded.contains(&term))
+            || archive.closed_at().is_some_and(|end| self.at > end)
+    }
+
+    /// Whether neither damage nor a doubt is recorded.
+    pub fn is_sound(&self) -> bool {
+        self.damage.is_none() && self.doubt.is_none()
+    }
+}
+
+impl Index {
+    /// Returns the state in a folder.
+    pub fn state(&self, folder: &str) -> Option<&State> {
+        self.states.iter().find(|state| state.folder == folder)
+    }
+
+    /// Returns the state in a folder, for a change.
+    pub fn state_mut(&mut self, folder: &str) -> Option<&mut State> {
+        self.states.iter_mut().find(|state| state.folder == folder)
+    }
+
+    /// The size of the files of all states, each counted once.
+    pub fn stored_bytes(&self) -> u64 {
+        let own: u64 = self.states.iter().map(|state| state.new_bytes).sum();
+        own + self.retired.values().sum::<u64>()
+    }
+
+    /// Turns an unfinished folder into a state. `base` is the folder of the state whose files it shares. Returns false if either was
+    /// retired meanwhile, because files may have been deleted then.
+    #[must_use]
+    pub fn commit(&mut self, state: &State, base: Option<&str>) -> bool {
+        if self.state(&state.folder).is_some() {
+            return true;
+        }
+        let has_base = base.is_none_or(|base| self.state(base).is_some());
+        if !has_base || self.unfinished.remove(&state.folder).is_none() {
+            return false;
+        }
+        let position = self.states.partition_point(|other| other.at <= state.at);
+        self.states.insert(position, state.clone());
+        true
+    }
+
+    /// Gives up a state or an unfinished folder, so that its files are deleted once no state uses them.
+    pub fn retire(&mut self, folder: &str) {
+        let bytes = self.state(folder).map_or(0, |state| state.new_bytes);
+        self.states.retain(|state| state.folder != folder);
+        self.unfinished.remove(folder);
+        self.retired.entry(folder.to_owned()).or_insert(bytes);
+    }
+
+    /// Returns what retains each of [`Index::states`] at the time `now`: names of periods, and names of users. A state without any has
+    /// expired. One that is not sound, or for which `is_discarded` holds, never takes the place of another.
+    pub fn reasons(&self, now: Ts, is_discarded: impl Fn(&State) -> bool) -> Vec<Vec<String>> {
+        let mut reasons = vec![Vec::new(); self.states.len()];
+        for unit in Unit::ALL {
+            let mut by_label = BTreeMap::<&str, Vec<(usize, &Period)>>::new();
+            for (position, state) in self.states.iter().enumerate() {
+                for period in state.periods.iter().filter(|period| period.unit == unit) {
+                    let candidates = by_label.entry(&period.label).or_default();
+                    candidates.push((position, period));
+                }
+            }
+
+            let mut remaining = self.policy.count(unit);
+            for mut candidates in by_label.into_values().rev() {
+                if remaining == 0 {
+                    break;
+                }
+                candidates
+                    .sort_by_key(|(position, period)| period.distance(self.states[*position].at));
+                for (position, period) in candidates {
+                    let state = &self.states[position];
+                    reasons[position].push(period.name());
+                    if state.is_sound() && !is_discarded(state) {
+                        // A state in the future comes from a wrong clock, and must not displace real history.
+                        remaining -= u32::from(state.at <= now);
+                        break;
+                    }
+                }
+            }
+        }
+
+        let is_valid = |name: &&Name| name.expires.is_none_or(|expires| now.get() < expires);
+        for (state, reasons) in self.states.iter().zip(&mut reasons) {
+            let names = state.names.iter().filter(is_valid);
+            reasons.extend(names.map(|name| name.name.clone()));
+        }
+        reasons
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use jiff::tz::TimeZone;
+
+    use super::*;
+
+    /// The states of the first four months of 1970, and a policy of two.
+    fn four_months() -> Index {
+        let first = Period::containing(Unit::Month, Ts::ZERO, &TimeZone::UTC);
+        let months = std::iter::successors(first, |month| month.next(&TimeZone::UTC));
+        let state = |month: Period| State {
+            at: month.last_second(),
+            folder: month.label.clone(),
+            periods: vec![month],
+            ..State::default()
+        };
+        Index {
+            policy: KeepPolicy {
+                monthly: 2,
+                ..KeepPolicy::default()
+            },
+            states: months.take(4).map(state).collect(),
+            ..Index::default()
+        }
+    }
+
+    fn retained(index: &Index, now: Ts) -> Vec<bool> {
+        let reasons = index.reasons(now, |_| false);
+        reasons.iter().map(|found| !found.is_empty()).collect()
+    }
+
+    #[test]
+    fn neither_a_doubtful_state_nor_one_in_the_future_displaces_another() {
+        let mut index = four_months();
+        assert_eq!(retained(&index, Ts::MAX), [false, false, true, true]);
+        let march = index.states[2].at;
+        assert_eq!(retained(&index, march), [false, true, true, true]);
+
+        index.states[3].doubt = Some("the log differs".to_owned());
+        assert_eq!(retained(&index, Ts::MAX), [false, true, true, true]);
+    }
+
+    #[test]
+    fn a_name_retains_its_state_until_it_expires() {
+        let mut index = four_months();
+        index.states[0].names.push(Name {
+            name: "audit".to_owned(),
+            expires: Some(u64::MAX),
+        });
+        assert!(retained(&index, Ts::MAX.prev())[0]);
+        assert!(!retained(&index, Ts::MAX)[0]);
+    }
+
+    #[test]
+    fn a_state_whose_base_was_retired_is_not_committed() {
+        let mut index = four_months();
+        let state = State {
+            folder: "new".to_owned(),
+            ..State::default()
+        };
+        assert!(!index.commit(&state, None));
+
+        index.unfinished.insert(state.folder.clone(), 0);
+        index.retire("1970-04");
+        assert!(!index.commit(&state, Some("1970-04")));
+        assert!(index.commit(&state, Some("1970-03")));
+        assert!(index.commit(&state, Some("1970-03")));
+        assert_eq!(index.states.len(), 4);
+    }
+}

@@ -1,0 +1,67 @@
+//! Long-term states: snapshots that stand alone, and outlast the log around them.
+//!
+//! ```text
+//! tikv-pitr/states/index/<generation>, and its `.twin`   the policy, the states and their names
+//! tikv-pitr/states/<ts>-<run>/backupmeta                 the file list; a name that begins with `/` is a file of another state
+//! tikv-pitr/states/<ts>-<run>/tikv-pitr/state.json       its entry in the index, from which a lost index is rebuilt
+//! ```
+//!
+//! Otherwise, a folder is that of a derived snapshot. Released versions delete nothing below [`STATES_DIR`], and no state refers to
+//! anything outside it except the key ring.
+
+pub mod index;
+pub mod policy;
+pub mod report;
+pub mod store;
+
+use pitr_format::Ts;
+use uuid::Uuid;
+
+pub use self::index::{Index, Name, State, StateDamage};
+pub use self::policy::{KeepPolicy, Period, PolicyChange, Unit};
+pub use self::report::{StateReport, StatesReport};
+
+/// The folder of all states and of their index.
+pub const STATES_DIR: &str = "tikv-pitr/states/";
+/// The copy of a state's entry, in its folder.
+pub const STATE_RECORD: &str = "tikv-pitr/state.json";
+
+/// Returns the folder for one attempt to create a state. No two attempts write the same object.
+pub fn new_folder(at: Ts, run: Uuid) -> String {
+    format!("{STATES_DIR}{at}-{}/", run.simple())
+}
+
+/// Returns the folder of the state to which an object belongs.
+pub fn folder_of(path: &str) -> Option<&str> {
+    let (name, _) = path.strip_prefix(STATES_DIR)?.split_once('/')?;
+    name.split_once('-')?.0.parse::<u64>().ok()?;
+    path.get(..=STATES_DIR.len() + name.len())
+}
+
+/// Stores a TSO as a number.
+mod ts_number {
+    use pitr_format::Ts;
+    use serde::{Deserialize, Deserializer, Serializer};
+
+    pub fn serialize<S: Serializer>(ts: &Ts, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_u64(ts.get())
+    }
+
+    pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Ts, D::Error> {
+        u64::deserialize(deserializer).map(Ts::new)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_objects_of_states_have_a_folder() {
+        let folder = new_folder(Ts::new(9), Uuid::nil());
+        let path = format!("{folder}{STATE_RECORD}");
+        assert_eq!(folder_of(&path), Some(folder.as_str()));
+        assert_eq!(folder_of("tikv-pitr/states/index/1"), None);
+        assert_eq!(folder_of("bases/9/backupmeta"), None);
+    }
+}
