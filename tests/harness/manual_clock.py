@@ -16,9 +16,9 @@ CLOCK_LEAD_SECONDS = 24 * 3600
 class ManualClockCluster(Cluster):
     """Time passes in its timestamps only with `advance`."""
 
-    def __init__(self, place: Workplace, name: str) -> None:
+    def __init__(self, place: Workplace, name: str, start_seconds: int | None = None) -> None:
         super().__init__(place, name)
-        self.admin, start_ms = f"127.0.0.1:{free_port()}", int(time.time() + CLOCK_LEAD_SECONDS) * 1000
+        self.admin, start_ms = f"127.0.0.1:{free_port()}", (start_seconds or int(time.time() + CLOCK_LEAD_SECONDS)) * 1000
         self.playground_flags = "--admin-addr", self.admin, "--manual-clock", start_ms, "--resolved-ts-interval", 200
 
     def advance(self, seconds: int) -> None:

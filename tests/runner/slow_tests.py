@@ -19,6 +19,7 @@ SLOW = (
     "observer memory::rows_of_many_times_the_budget",
     "archive meta_index::tests::opening_a_log_of_many_small_flushes",
     "archive meta_index::tests::recent::",
+    "test_long_term_states Space.",
     # Every fault, at every step or for every command.
     "sidecar agreement::",
     "sidecar faults::",

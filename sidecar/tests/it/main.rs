@@ -39,6 +39,7 @@ mod juicefs;
 mod kms;
 mod lineage;
 mod locks;
+mod long_term_states;
 mod memory;
 mod missed_events;
 mod misuse;

@@ -1,0 +1,230 @@
+"""Long-term states through the commands of the program, on a playground whose clock passes months."""
+
+import shutil
+import tempfile
+import unittest
+from collections.abc import Iterable
+
+from harness.months import MONTH_KEY, STATES_DIR, YEAR, Months, day, last_second, monthly, new_key, size_of, tso
+from harness.parts import Cluster, View, Volume
+from harness.polling import read_all
+from harness.releases import KEY_PREFIX
+from harness.txn_client import TxnClient
+from harness.workplace import Workplace
+
+QUARTER = [monthly(1), "audit", monthly(2), monthly(3)]
+RANGES, KEYS_PER_RANGE, VALUE_BYTES = 10, 1000, 200
+
+
+class WithWorkplace(unittest.TestCase):
+    def setUp(self) -> None:
+        folder = tempfile.TemporaryDirectory(prefix="tikv-pitr-states-")
+        self.addCleanup(folder.cleanup)
+        self.place = Workplace(folder.name)
+        self.addCleanup(self.place.stop_all)
+
+    def assert_states(self, it: Months, names: list[str], url: str | None = None) -> None:
+        """Asserts that the archive has exactly these states, each with what the client had written."""
+        self.assertEqual(it.names(url), names)
+        for name in names:
+            self.assertEqual(it.scan(name, url), it.expected[name], name)
+
+
+class Reading(WithWorkplace):
+    def test_every_command_reads_a_state_by_its_name_and_refuses_the_times_between(self) -> None:
+        it = Months(self.place)
+        it.keep_a_quarter()
+        february, expected = monthly(2), it.expected[monthly(2)]
+        self.assertEqual(len(it.snapshots()), 1)
+        self.assert_states(it, QUARTER)
+        times = [state["at"]["tso"] for state in it.json("snapshot", "list")["long_term"]["states"]]
+        self.assertEqual(times, [last_second(1), it.audit_at, last_second(2), last_second(3)])
+        self.assertIn(february, self.place.tikv_pitr("status", "-u", it.cluster.pd, ends=(0, 21)))
+
+        for at in february, last_second(2), f"{YEAR}-02-28 23:59:59+0000":
+            self.assertEqual(it.run("get", MONTH_KEY.decode(), "--at", at).strip(), "2")
+        self.assertIn("audited", it.run("history", MONTH_KEY.decode(), "--at", "audit"))
+        verified = it.json("verify", "restore", "--at", february)
+        self.assertEqual(f"{verified['scan_digest']} over {verified['keys']} keys", it.cluster.scan_digest(last_second(2)))
+
+        target = Cluster(self.place, "target").start()
+        self.assertTrue(it.json("restore", "point", "-u", target.pd, "--at", february)["verified"])
+        client = TxnClient(target.pd)
+        self.assertEqual(read_all(client, client.now()), expected)
+        client = TxnClient(View(self.place, it.url, february).pd)
+        self.assertEqual(read_all(client, client.now()), expected)
+
+        exported, other = f"local://{self.place.path('exported')}", Cluster(self.place, "other").start()
+        it.run("snapshot", "export", "--at", february, "--to", exported)
+        it.run("restore", "txn", "-u", other.pd, url=exported)
+        client = TxnClient(other.pd)
+        self.assertEqual(read_all(client, client.now()), expected)
+
+        for command in ("get", MONTH_KEY.decode()), ("restore", "point", "--dry-run"), ("verify", "restore"):
+            refusal = it.failure(2, *command, "--at", tso(day(3, 10)))
+            for part in "PITR1501", february, monthly(3), str(last_second(2)), str(last_second(3)):
+                self.assertIn(part, refusal)
+        self.assertIn("audit", it.failure(2, "scan", "--at", "unknown"))
+
+    def test_a_state_of_a_volume_warns_that_the_contents_of_its_files_may_be_gone(self) -> None:
+        it = Months(self.place)
+        volume = Volume(self.place, it.cluster, "vol")
+        volume.format()
+        volume.webdav(lambda dav: dav.must("PUT", "report", b"contents"))
+        it.start_log("vol")
+        it.serve()
+        it.advance_to(day(2, 2))
+        end = it.take_snapshot()
+        it.stop()
+        it.run("log", "truncate", "--until", end, "--keep-monthly", 1, "--yes")
+
+        self.assertIn("only the metadata", it.report()["contents_notice"])
+        listing = it.failure(0, "volumes", "ls", "/", "--at", monthly(1))
+        self.assertIn("report", listing)
+        self.assertIn("only the metadata", listing)
+
+
+class Policy(WithWorkplace):
+    def test_only_a_confirmed_shorter_policy_or_a_release_deletes_a_state(self) -> None:
+        it = Months(self.place)
+        it.log_a_quarter()
+        truncate = "log", "truncate", "--until", it.end
+        self.assertIn(monthly(3), it.run(*truncate, "--keep-monthly", 12))
+        self.assertFalse((it.archive / STATES_DIR).exists(), "a plan writes nothing")
+
+        it.run("keep", "pinned", "--at", it.audit_at)
+        self.assertEqual(it.scan("pinned"), it.expected["audit"])
+        for name in "pinned", "latest", monthly(1):
+            self.assertIn(name, it.failure(11 if name == "pinned" else 2, "keep", name, "--only", "--at", it.audit_at))
+        it.run("release", "pinned")
+        it.run("keep", "audit", "--only", "--at", it.audit_at)
+        it.run("keep", "dated", "--only", "--at", tso(day(1, 20)), "--expires", "2099-01-01")
+
+        # The policy is stored, so a truncation without it creates the states too.
+        it.run("log", "truncate", "--keep-monthly", 12, "--yes")
+        self.assertEqual(len(it.snapshots()), 2)
+        it.run(*truncate, "--yes")
+        self.assertEqual(it.names(), ["dated", *QUARTER])
+        it.run("release", "dated")
+
+        self.assertIn("--shorten-policy", it.failure(2, *truncate, "--keep-monthly", 1, "--yes"))
+        it.run(*truncate, "--keep-monthly", 1, "--shorten-policy")
+        self.assert_states(it, QUARTER)
+
+        # The remaining states share the files of the deleted ones.
+        it.run(*truncate, "--keep-monthly", 1, "--shorten-policy", "--yes")
+        self.assert_states(it, ["audit", monthly(3)])
+        self.assertIn("PITR1501", it.failure(2, "scan", "--at", last_second(2)))
+
+        it.run("release", "audit")
+        it.run(*truncate, "--keep-monthly", 0, "--shorten-policy", "--yes")
+        left = [file for file in (it.archive / STATES_DIR).rglob("*") if file.is_file() and file.parent.name != "index"]
+        self.assertEqual(left, [])
+
+
+class Protection(WithWorkplace):
+    def test_a_damaged_shared_file_is_reported_for_every_state_and_repaired_from_the_copy(self) -> None:
+        it = Months(self.place)
+        it.keep_a_quarter()
+        copy = f"local://{self.place.path('copy')}"
+        it.run("archive", "copy", "--to", copy)
+        self.assert_states(it, QUARTER, copy)
+
+        # The largest file has the values that never change.
+        shared = max(it.folder_of(it.audit_at).rglob("*.sst"), key=lambda file: file.stat().st_size)
+        content = bytearray(shared.read_bytes())
+        content[len(content) // 2] ^= 1
+        shared.write_bytes(content)
+        self.assertIn(shared.name, it.failure(20, "verify", "data"))
+        self.assertEqual([shared.name in state.get("problem", "") for state in it.report()["states"]], [True] * len(QUARTER))
+        self.assertIn(shared.name, it.failure(20, "verify", "restore", "--at", monthly(3)))
+
+        it.run("archive", "repair", "--from", copy)
+        self.assertEqual([state for state in it.report()["states"] if "problem" in state], [])
+        self.assert_states(it, QUARTER)
+
+        shutil.rmtree(it.archive / STATES_DIR / "index")
+        it.run("archive", "repair", "--from", copy)
+        self.assert_states(it, QUARTER)
+        it.run("verify", "data")
+
+    def test_the_states_are_encrypted_and_a_rotated_key_opens_them(self) -> None:
+        old, new = new_key(self.place, "old.key"), new_key(self.place, "new.key")
+        it = Months(self.place, "--master-key", old)
+        it.keep_a_quarter()
+        stored = b"".join(file.read_bytes() for file in (it.archive / STATES_DIR).rglob("*") if file.is_file())
+        self.assertEqual([key for key, value in it.expected[monthly(3)].items() if len(value) > 16 and value[:16] in stored], [])
+
+        self.place.tikv_pitr("log", "stop", "-u", it.cluster.pd, "--task-name", "months")
+        it.run("key", "add", "--master-key", old, "--new-key", new)
+        it.run("key", "remove", "-u", it.cluster.pd, "--master-key", new, "--old-key", old)
+        self.place.path("old.key").unlink()
+        it.key_flags = "--master-key", new
+        self.assert_states(it, QUARTER)
+
+
+class Space(WithWorkplace):
+    """Each month changes 1 % of the keys. The tests print how many times the space of one state twelve take."""
+
+    def test_twelve_states_under_serve_take_at_most_two_and_a_half_times_the_space_of_one(self) -> None:
+        it = self.fill()
+        it.serve("-s", it.url, "--retention", "7d", "--keep-monthly", 12)
+
+        def pass_to(seconds: int) -> None:
+            it.advance_to(seconds)
+            it.wait_for_job("a snapshot of the cluster", lambda: any(at >= tso(seconds) for at in it.snapshots()))
+
+        pass_to(day(1, 1))
+        for month in range(1, 13):
+            self.change(it, month, [month % RANGES], KEYS_PER_RANGE // 10)
+            # Of the daily snapshots, a state begins with the last one of its month.
+            pass_to(day(month + 1, 0))
+            it.advance_to(day(month + 1, 1) + 1)
+        pass_to(day(13, 10))
+        pass_to(day(13, 20))
+        it.wait_for_job("the last state, and the truncation after it", lambda: it.snapshots()[0] > last_second(12))
+        it.stop()
+        self.assertLessEqual(self.measure(it, "in a tenth of the ranges"), 2.5)
+
+    def test_twelve_states_with_scattered_changes_take_no_more_than_twelve_copies(self) -> None:
+        it = self.fill()
+        it.start_log()
+        it.serve()
+        for month in range(1, 13):
+            self.change(it, month, range(RANGES), KEYS_PER_RANGE // 100)
+            it.advance_to(day(month + 1, 2))
+        end = it.take_snapshot()
+        it.stop()
+        it.run("log", "truncate", "--until", end, "--keep-monthly", 12, "--yes")
+        # The index, and files that are cut differently, may add a little.
+        self.assertLessEqual(self.measure(it, "scattered evenly"), 12.5)
+
+    def fill(self) -> Months:
+        it = Months(self.place)
+        for region in range(RANGES):
+            it.split(self.key(region, 0))
+            it.write({self.key(region, number): it.random.randbytes(VALUE_BYTES) for number in range(KEYS_PER_RANGE)})
+        return it
+
+    @staticmethod
+    def key(region: int, number: int) -> bytes:
+        return f"{KEY_PREFIX}{region}/{number:04}".encode()
+
+    def change(self, it: Months, month: int, regions: Iterable[int], count: int) -> None:
+        step = KEYS_PER_RANGE // count
+        for region in regions:
+            it.write({self.key(region, number): it.random.randbytes(VALUE_BYTES) for number in range(month % step, KEYS_PER_RANGE, step)})
+        it.expected[monthly(month)] = dict(it.data)
+
+    def measure(self, it: Months, changes: str) -> float:
+        self.assertEqual(it.names(), [monthly(month) for month in range(1, 13)])
+        for month in 1, 7, 12:
+            self.assertTrue(it.scan(monthly(month)) == it.expected[monthly(month)], monthly(month))
+
+        one, twelve = size_of(it.folder_of(last_second(1))), size_of(it.archive / STATES_DIR)
+        print(f"changes {changes}: one state takes {one} bytes, and twelve take {twelve}: {twelve / one:.2f} times as much", flush=True)
+        return twelve / one
+
+
+if __name__ == "__main__":
+    unittest.main()
