@@ -11,9 +11,9 @@ use pitr_format::{Cf, EncodedKey, EncodedRange, Ts};
 use pitr_restore_worker::restore::Versions;
 
 use pitr_failure::restore::plan_failure;
-use pitr_failure::{Code, Failure};
+use pitr_failure::{Code, Failure, advice, command};
 use pitr_foundation::ranges::RawRange;
-use pitr_foundation::time::Point;
+use pitr_foundation::time::{self, Point};
 use pitr_operations::past::scan::{Entry, Found, Scan};
 use pitr_operations::past::{Options, PastData};
 use pitr_timeline::recovery_window::ArchiveFacts;
@@ -123,8 +123,15 @@ impl Differences {
             .choice_for(&when, &source.keys, &source.policy)
             .await?;
         let from = first.restored;
-        // Without a snapshot the log has everything, or only the changes were asked for.
-        source.policy.begin = Begin::of(first.base, true);
+        if first.is_long_term {
+            let last = timeline.choice_for(&source.when, &source.keys, &source.policy);
+            if last.await?.restored != from {
+                return Err(no_log_from_state(from).at(&timeline.info().uri));
+            }
+        } else {
+            // Without a snapshot the log has everything, or only the changes were asked for.
+            source.policy.begin = Begin::of(first.base, true);
+        }
 
         let data = PastData::open(source, Versions::All, options).await?;
         let to = data.plan().restored;
@@ -151,6 +158,10 @@ impl Differences {
     ) -> Result<Self, Failure> {
         let temp_dir = options.temp_dir.clone();
         let mut log = Self::open(source.clone(), from, options).await?;
+        if log.data.plan().long_term().is_some() {
+            return Ok(log);
+        }
+
         let [from, to] = log.moments;
         let window = Window {
             start: Some(from),
@@ -183,6 +194,9 @@ impl Differences {
             }
             opened => return opened.map(|differences| (differences, false)),
         };
+        if source.is_before_log().await? {
+            return Err(refusal);
+        }
         let asked = from.resolve(source.when.now, None).unwrap_or(Ts::MAX);
         let Some(first) = earliest(&source).await?.filter(|first| asked < *first) else {
             return Err(refusal);
@@ -222,6 +236,21 @@ impl Differences {
             files: Vec::new(),
         }
     }
+}
+
+/// Its code is not that of a time outside the log, for which a comparison would start later.
+fn no_log_from_state(at: Ts) -> Failure {
+    let what = format!(
+        "{} is a long-term state, and the archive has no log of the changes around it",
+        time::line(at)
+    );
+    Failure::new(Code::BadTime, what).action(advice![
+        "read each point in time by itself with `--at`, and compare the results: ",
+        command!["scan", Archive],
+        " lists keys, and ",
+        command!["volumes ls", Archive],
+        " lists files"
+    ])
 }
 
 fn selected_keys(source: &LogSource) -> &[RawRange] {

@@ -1,5 +1,6 @@
 //! Proves the whole log of an archive, for `gaps`, `verify data`, `keep` and retention, and records the result.
 
+use pitr_archive::Damage;
 use pitr_archive::coverage::{self, ProofScope};
 use pitr_archive::inventory::{Inventory, LastCheck, gaps};
 use pitr_archive::verdict::{Cause, Gap, Grade, Origin};
@@ -11,7 +12,8 @@ use pitr_storage::ObjectVersion;
 use super::completeness::{Completeness, Verdict};
 use super::last_proof::{self, Look};
 use super::recovery_window::ArchiveFacts;
-use super::{Timeline, When, begin, doubts, snapshot_folders};
+use super::states::{self, State, choice};
+use super::{Begin, Timeline, When, begin, doubts, snapshot_folders};
 
 /// The result of [`assess`].
 pub struct Assessment {
@@ -25,6 +27,8 @@ pub struct Assessment {
     pub listed: Vec<ObjectVersion>,
     /// The completeness of the log, whatever the state of the snapshots is.
     log: Verdict,
+    /// The assessed time is that of a long-term state, of which the facts know nothing.
+    is_long_term: bool,
 }
 
 /// What is known of the bytes of records and snapshots.
@@ -76,6 +80,7 @@ pub async fn assess(
     let archive = ArchiveFacts::of(timeline, inventory);
     completeness.add_other_times(&archive, first);
     Ok(Assessment {
+        is_long_term: false,
         completeness,
         archive,
         stale_checkpoint: None,
@@ -87,6 +92,10 @@ pub async fn assess(
 impl Assessment {
     /// The result of a restore to the assessed time, or to a newer snapshot at the end of the log.
     pub fn grade(&self) -> Grade {
+        if self.is_long_term {
+            return self.completeness.findings.grade;
+        }
+
         let facts = &self.archive.inventory.facts;
         let until = Some(self.completeness.until);
         let time = if until == facts.log_end {
@@ -182,6 +191,9 @@ pub async fn find_gaps(timeline: &Timeline, when: &When) -> Result<Assessment, F
     if archive.info.log_max.is_none() {
         begin::latest(archive, &timeline.inventory(Some(Ts::MAX)).await?.facts)?;
     }
+    if let Some(state) = Box::pin(choice::before_log(timeline, when, &Begin::Newest)).await? {
+        return Box::pin(assess_state(timeline, state)).await;
+    }
     let until = begin::checkpoint_or(archive, when.point.as_ref(), when.now)?;
     let mut assessed = assess(timeline, until, Content::AsLastRead).await?;
     // The report lists a lost snapshot, but has no place for a lost checkpoint.
@@ -194,6 +206,22 @@ pub async fn find_gaps(timeline: &Timeline, when: &When) -> Result<Assessment, F
     } else {
         last_proof::keep(timeline.storage(), assessed.look("gaps")).await;
     }
+    Ok(assessed)
+}
+
+/// [`assess`] for the time of a long-term state.
+async fn assess_state(timeline: &Timeline, state: State) -> Result<Assessment, Failure> {
+    let archive = timeline.archive();
+    states::open::list(archive.storage(), &state).await?;
+    let defect = match state.damage {
+        Some(damage) => Some(Cause::Damaged(Damage::new(damage.object, damage.what))),
+        None => state.doubt.map(Cause::Unmonitored),
+    };
+
+    let end = archive.info.log_max.unwrap_or(archive.info.log_min());
+    let mut assessed = assess(timeline, end, Content::AsLastRead).await?;
+    assessed.completeness = Completeness::of_state(archive, state.at, defect);
+    assessed.is_long_term = true;
     Ok(assessed)
 }
 

@@ -3,7 +3,7 @@
 use pitr_archive::inventory::{Inventory, checkpoint, gaps};
 use pitr_archive::open::ArchiveInfo;
 use pitr_archive::verdict::{Cause, Facts, Origin};
-use pitr_archive::{Archive, PlanError};
+use pitr_archive::{Archive, Damage, PlanError};
 use pitr_failure::restore::plan_failure;
 use pitr_failure::{Code, Failure, NextCommand, advice};
 use pitr_format::{EncodedRange, Ts};
@@ -13,6 +13,8 @@ use pitr_restore_worker::base::Base;
 
 use super::base::SnapshotState;
 use super::recovery_window::DamagedSnapshot;
+use super::snapshot_folders::list_path;
+use super::states::{self, State};
 use super::{Begin, Timeline, When, doubts};
 
 /// A point in time, and what a restore to it begins with.
@@ -113,6 +115,30 @@ pub(super) async fn choose(
         }),
         facts: inventory.facts,
     })
+}
+
+/// Opens a long-term state. It was exact when it was created, and nothing that is known about the log concerns it.
+pub(super) async fn of_state(timeline: &Timeline, state: &State) -> Result<Start, Failure> {
+    let base = match states::open::base(timeline, state).await {
+        Err(failure) if is_of_list(&failure, state) => {
+            let damage = Damage::new(list_path(&state.folder), &failure.what);
+            return Err(states::damage::explain(timeline, state, &damage, failure).await);
+        }
+        opened => opened?,
+    };
+    Ok(Start {
+        restored: state.at,
+        base: Some(base),
+        is_in_doubt: state.damage.is_some(),
+        avoided: None,
+        fallback: None,
+        facts: Facts::of_log(state.at, Some(state.at), false),
+        origin: Origin::snapshot(state.at, state.at),
+    })
+}
+
+fn is_of_list(failure: &Failure, state: &State) -> bool {
+    failure.code == Code::ArchiveDamaged && failure.place.starts_with(&list_path(&state.folder))
 }
 
 /// A start for which the snapshots of the archive are not read.

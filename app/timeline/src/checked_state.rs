@@ -27,6 +27,8 @@ use pitr_restore_worker::{Env, Progress, RestoreError, RestoreOptions};
 use super::meanwhile::Watch;
 use super::plan::RestorePlan;
 use super::recovery_window::DamagedSnapshot;
+use super::states::report::CONTENTS_NOTICE;
+use super::states::{self, State};
 use super::volumes_read::VolumesRead;
 use super::{RequestedTime, Timeline, doubts, summary};
 
@@ -49,6 +51,8 @@ pub enum Warning {
     Unlogged(UnloggedChange),
     /// The latest time that can be restored is much older than the log.
     StaleCheckpoint(Advice),
+    /// A long-term state has a JuiceFS volume, whose bucket may no longer have the contents of that time.
+    OldContents,
 }
 
 impl Warning {
@@ -63,6 +67,7 @@ impl fmt::Display for Warning {
         match self {
             Warning::Rounded(text) => f.write_str(text),
             Warning::StaleCheckpoint(text) => f.write_str(text),
+            Warning::OldContents => f.write_str(CONTENTS_NOTICE),
             Warning::UnknownCompleteness(why) => write!(f, "completeness is unknown {why}"),
             Warning::Unlogged(change) => write!(
                 f,
@@ -149,6 +154,8 @@ pub(super) struct Origin {
     pub accept_destroyed: bool,
     /// The snapshot was found to be damaged before, and nothing can replace it. It may have been repaired.
     pub is_snapshot_in_doubt: bool,
+    /// The long-term state that is read instead of the log.
+    pub long_term: Option<Box<State>>,
 }
 
 /// What a state passes on to the one that replaces it.
@@ -184,6 +191,11 @@ impl CheckedState {
     /// What its user has to know.
     pub fn warnings(&self) -> &[Warning] {
         self.origin.as_ref().map_or(&[], |origin| &origin.warnings)
+    }
+
+    /// The long-term state that it is read from. Its snapshot is then that state, to which no other snapshot may refer.
+    pub fn long_term(&self) -> Option<&State> {
+        self.origin.as_ref()?.long_term.as_deref()
     }
 
     /// The verdict on it; `None` for a snapshot that belongs to no log.
@@ -379,6 +391,10 @@ impl CheckedState {
             .any(|file| base.path_of(file) == damage.object);
         if failure.code != Code::ArchiveDamaged || !is_in_archive || !is_of_snapshot {
             return failure;
+        }
+        if let Some(state) = self.long_term() {
+            let explaining = states::damage::explain(&origin.timeline, state, damage, failure);
+            return Box::pin(explaining).await;
         }
         origin.timeline.record_snapshot_damage(damage).await;
         self.found_damaged_snapshot.store(true, Relaxed);

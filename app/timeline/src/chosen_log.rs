@@ -21,6 +21,7 @@ use super::completeness::Completeness;
 use super::meanwhile::Watch;
 use super::plan::{LogState, RestorePlan};
 use super::snapshot_head::Head;
+use super::states::{self, State, choice};
 use super::{
     Begin, CheckedState, Choice, KeySelection, LogSource, Policy, RequestedTime, Timeline,
     VolumeRename, Warning, When, base, begin, doubts, rounded,
@@ -45,6 +46,29 @@ pub struct ChosenLog {
     fallback: Option<LogSource>,
     /// The result of [`ChosenLog::plan_by_keys`].
     planned: Option<JudgedPlan>,
+    /// What to read if the log lacks data.
+    replacement: Option<Box<Replacement>>,
+}
+
+/// The request for a long-term state that may exist at a time of the log.
+struct Replacement {
+    timeline: Timeline,
+    at: Ts,
+    keys: KeySelection,
+    policy: Policy,
+}
+
+impl Replacement {
+    /// Returns `refusal` unless there is such a state, and it can be opened.
+    async fn choose(&self, refusal: Failure) -> Result<ChosenLog, Failure> {
+        let archive = self.timeline.archive();
+        let Some(state) = choice::instead_of_log(archive, self.at, &refusal).await else {
+            return Err(refusal);
+        };
+        let when = When::at(self.at);
+        let choosing = ChosenLog::new(&self.timeline, &when, &self.keys, &self.policy, Some(state));
+        Box::pin(choosing).await.or(Err(refusal))
+    }
 }
 
 /// Returns whether the log is read as far as its metadata proves it, because its newest checkpoint is lost.
@@ -77,8 +101,38 @@ impl ChosenLog {
         keys: &KeySelection,
         policy: &Policy,
     ) -> Result<Self, Failure> {
+        let state = Box::pin(choice::before_log(timeline, when, &policy.begin)).await?;
+        let at = choice::replaceable(timeline.archive(), when, &policy.begin);
+        let replacement = at.filter(|_| state.is_none()).map(|at| {
+            Box::new(Replacement {
+                timeline: timeline.clone(),
+                at,
+                keys: keys.clone(),
+                policy: policy.clone(),
+            })
+        });
+        let chosen = Box::pin(Self::new(timeline, when, keys, policy, state)).await;
+        match (chosen, replacement) {
+            (Ok(chosen), replacement) => Ok(ChosenLog {
+                replacement,
+                ..chosen
+            }),
+            (Err(refusal), Some(replacement)) => Box::pin(replacement.choose(refusal)).await,
+            (Err(refusal), None) => Err(refusal),
+        }
+    }
+
+    /// `long_term`: the state that is read instead of the log.
+    async fn new(
+        timeline: &Timeline,
+        when: &When,
+        keys: &KeySelection,
+        policy: &Policy,
+        long_term: Option<State>,
+    ) -> Result<Self, Failure> {
         let mut timeline = timeline.clone();
-        let is_extended = !matches!(policy.begin, Begin::After(_))
+        let is_extended = long_term.is_none()
+            && !matches!(policy.begin, Begin::After(_))
             && reads_past_checkpoint(timeline.archive(), when, policy).await?;
         if is_extended {
             timeline.archive = checkpoint::with_proven_end(timeline.archive()).await?;
@@ -96,18 +150,28 @@ impl ChosenLog {
             ),
         };
         let is_latest = RequestedTime::of(when.point.as_ref()) == RequestedTime::Latest;
+        let point_in_log = when.point.as_ref().filter(|_| long_term.is_none());
+        let starting = async {
+            match &long_term {
+                Some(state) => Box::pin(begin::of_state(timeline, state)).await,
+                None => begin::choose(timeline, &ranges, when, &policy.begin).await,
+            }
+        };
         let (watch, stale, rounded, start) = tokio::join!(
             Watch::of(archive),
             OptionFuture::from(is_latest.then(|| doubts::stale_checkpoint(archive))),
-            rounded::warning(archive, when.point.as_ref()),
-            begin::choose(timeline, &ranges, when, &policy.begin),
+            rounded::warning(archive, point_in_log),
+            starting,
         );
         let watch = watch?;
         let start = watch.explained(start).await?;
         let is_narrowed = ranges != logged;
         let base = match &start.base {
             Some(whole) => {
-                let head = base::head_for(whole, archive).await?;
+                let head = match &long_term {
+                    Some(state) => Some(states::open::head(archive.storage(), state)?),
+                    None => base::head_for(whole, archive).await?,
+                };
                 Some(base_of(
                     whole,
                     head.as_ref(),
@@ -129,7 +193,11 @@ impl ChosenLog {
                 ..policy.clone()
             },
         });
+        let state_doubt = long_term.as_ref().and_then(|state| state.doubt.clone());
+        let has_old_volumes = long_term.as_ref().is_some_and(|state| state.has_volumes);
         let warnings = [
+            state_doubt.map(Warning::DoubtfulSnapshot),
+            has_old_volumes.then_some(Warning::OldContents),
             rounded.map(Warning::Rounded),
             start.avoided.map(Warning::AvoidedSnapshot),
             policy.snapshot_doubt.clone().map(Warning::DoubtfulSnapshot),
@@ -169,6 +237,7 @@ is_extended.then(|| Warning::StaleCheckpoint("the newest checkpoint is missing, 
                     .collect(),
                 accept_destroyed: policy.accept_destroyed,
                 is_snapshot_in_doubt: start.is_in_doubt,
+                long_term: long_term.map(Box::new),
             },
             facts: start.facts,
             begin: start.origin,
@@ -182,6 +251,7 @@ is_extended.then(|| Warning::StaleCheckpoint("the newest checkpoint is missing, 
             volume,
             fallback,
             planned: None,
+            replacement: None,
         })
     }
 
@@ -195,9 +265,15 @@ is_extended.then(|| Warning::StaleCheckpoint("the newest checkpoint is missing, 
         self.base.as_ref()
     }
 
+    /// Whether a long-term state is read, and nothing of the log.
+    pub fn is_long_term(&self) -> bool {
+        self.origin.long_term.is_some()
+    }
+
     /// What was chosen, without anything that could be read.
     pub(super) fn into_choice(self) -> Choice {
         Choice {
+            is_long_term: self.is_long_term(),
             restored: self.window.restored,
             base: self.base,
             warnings: self.origin.warnings,
@@ -210,7 +286,12 @@ is_extended.then(|| Warning::StaleCheckpoint("the newest checkpoint is missing, 
     }
 
     /// Tries to plan from at most `max_bytes` of metadata about the selected keys, which saves [`ChosenLog::check`] from reading all.
+    /// A long-term state needs none.
     pub async fn plan_by_keys(&mut self, max_bytes: u64) -> bool {
+        if self.is_long_term() {
+            return true;
+        }
+
         // Both need to know of missing log files in advance.
         if !self.accept_gaps && self.fallback.is_none() && self.planned.is_none() {
             let mut limits = self.origin.timeline.key_index;
@@ -238,11 +319,18 @@ is_extended.then(|| Warning::StaleCheckpoint("the newest checkpoint is missing, 
 
     /// Reads the metadata of the log, and refuses gaps that the policy does not accept.
     pub async fn check(mut self) -> Result<CheckedState, Failure> {
-        let fallback = self.fallback.take();
-        match (self.check_chosen().await, fallback) {
+        let (fallback, replacement) = (self.fallback.take(), self.replacement.take());
+        let checked = match (self.check_chosen().await, fallback) {
             (Err(refusal), Some(fallback)) => {
                 let checking = async { fallback.choose().await?.check_chosen().await };
                 Box::pin(checking).await.or(Err(refusal))
+            }
+            (checked, _) => checked,
+        };
+        match (checked, replacement) {
+            (Err(refusal), Some(replacement)) => {
+                let checking = async { replacement.choose(refusal).await?.check_chosen().await };
+                Box::pin(checking).await
             }
             (checked, _) => checked,
         }
@@ -294,7 +382,15 @@ is_extended.then(|| Warning::StaleCheckpoint("the newest checkpoint is missing, 
     }
 
     async fn plan(&self, planned: Option<JudgedPlan>) -> Result<(Plan, LogState), Failure> {
-        let (timeline, archive) = (&self.origin.timeline, self.archive());
+        let archive = self.archive();
+        if self.is_long_term() {
+            let at = self.window.restored;
+            let mut plan = Plan::of_snapshot(archive.info.uri.clone(), at, archive.env());
+            plan.ranges.clone_from(&self.window.ranges);
+            let completeness = Completeness::of_state(archive, at, None);
+            return Ok((plan, self.log_state(completeness).await));
+        }
+
         let judged = match planned {
             Some(judged) => judged,
             None => {
@@ -315,14 +411,17 @@ is_extended.then(|| Warning::StaleCheckpoint("the newest checkpoint is missing, 
             judged.verdict,
         )
         .await?;
-        let log = LogState {
+        Ok((judged.plan, self.log_state(completeness).await))
+    }
+
+    async fn log_state(&self, completeness: Completeness) -> LogState {
+        LogState {
             changes_only: self.changes_only,
-            raw_keys: raw_keys::kept(archive.storage()).await,
+            raw_keys: raw_keys::kept(self.archive().storage()).await,
             completeness,
             whole_base: self.whole_base.clone(),
-            timeline: timeline.clone(),
-        };
-        Ok((judged.plan, log))
+            timeline: self.origin.timeline.clone(),
+        }
     }
 
     async fn refuse_damage(&self, damage: Damage) -> Failure {

@@ -385,18 +385,23 @@ pub(super) async fn stored(
     Ok(holds)
 }
 
-fn path(name: &str) -> Result<String, Failure> {
+/// Whether a text has the syntax of the names of pins and long-term states.
+pub fn is_name(text: &str) -> bool {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
-    let is_name = !name.is_empty() && name.len() <= LONGEST && !name.starts_with('.');
-    match is_name && name.chars().all(is_plain) {
-        true => Ok(format!("{HOLDS_DIR}{name}.json")),
-        false => Err(Failure::new(
-            Code::BadArguments,
-            format!(
-                "`{name}` is not a valid pin name: use at most {LONGEST} letters, digits, `-`, `_` and `.`"
-            ),
-        )),
+    (1..=LONGEST).contains(&text.len()) && !text.starts_with('.') && text.chars().all(is_plain)
+}
+
+/// Describes that syntax.
+pub(crate) fn name_rule() -> String {
+    format!("use at most {LONGEST} letters, digits, `-`, `_` and `.`")
+}
+
+fn path(name: &str) -> Result<String, Failure> {
+    if is_name(name) {
+        return Ok(format!("{HOLDS_DIR}{name}.json"));
     }
+    let what = format!("`{name}` is not a valid pin name: {}", name_rule());
+    Err(Failure::new(Code::BadArguments, what))
 }
 
 #[cfg(test)]

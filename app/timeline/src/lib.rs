@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! Timeline::at(time, keys, policy)
+//! ├─ states/choice.rs  finds the long-term state of a time that the log cannot restore
 //! ├─ begin.rs          resolves the time, and opens the snapshot that the verdict chooses
 //! ├─ chosen_log.rs     plans what is read of the log
 //! ├─ completeness/     finds what the plan lacks
@@ -99,6 +100,8 @@ pub struct Choice {
     pub restored: Ts,
     /// The snapshot; `None` for the log alone.
     pub base: Option<Base>,
+    /// Whether that is a long-term state, from which no log continues.
+    pub is_long_term: bool,
     /// What its user has to know.
     pub warnings: Vec<Warning>,
 }

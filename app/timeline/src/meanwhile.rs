@@ -16,6 +16,7 @@ use pitr_storage::SharedStorage;
 use super::references::References;
 use super::running::{Standing, running};
 use crate::snapshot_folders::{self, folder_of, list_path};
+use crate::states::STATES_DIR;
 
 /// The state of an archive when a command began to read it.
 #[derive(Clone)]
@@ -58,7 +59,9 @@ impl Watch {
             ObjectNotFound,
             OutsideWindow,
         ];
-        if !may_be.contains(&failure.code) {
+        // The reader of a long-term state finds out from the index whether that was deleted.
+        let is_of_state = failure.what.contains(STATES_DIR) || failure.place.contains(STATES_DIR);
+        if is_of_state || !may_be.contains(&failure.code) {
             return failure;
         }
         // Without an answer the failure stays as it is.

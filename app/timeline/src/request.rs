@@ -10,6 +10,7 @@ use pitr_volume::ranges::{SEPARATOR, range_of};
 use serde::{Deserialize, Serialize};
 
 use super::chosen_log::ChosenLog;
+use super::states::choice;
 use super::{CheckedState, Timeline};
 
 /// A point in time as it was given. The default is the latest one that can be restored.
@@ -198,6 +199,13 @@ impl LogSource {
             &self.policy,
         ))
         .await
+    }
+
+    /// Whether its time is that of a long-term state before the log. Fails for a time between such states. A time of the log takes no
+    /// request.
+    pub async fn is_before_log(&self) -> Result<bool, Failure> {
+        let finding = choice::before_log(&self.timeline, &self.when, &self.policy.begin);
+        Ok(Box::pin(finding).await?.is_some())
     }
 
     /// After `failed` could not be read: the same state from other objects, if its snapshot was damaged and the archive has another

@@ -7,13 +7,16 @@ use clap::Args;
 use pitr_cluster::net::pd_address;
 use pitr_cluster::tls::Security;
 use pitr_daemon::config::{ByteSize, SecurityConfig};
-use pitr_failure::{Code, Failure};
+use pitr_failure::{Code, Exit, Failure};
 use pitr_format::Ts;
 use pitr_foundation::StorageUrl;
 use pitr_foundation::cluster::Cluster;
 use pitr_foundation::juicefs::{self, MetadataUrls};
 use pitr_foundation::ranges::{self, RawRange};
 use pitr_foundation::time::{self, Point, TimeError};
+use pitr_storage::SharedStorage;
+use pitr_timeline::catalog;
+use pitr_timeline::states::names;
 use serde::Serialize;
 
 use super::archive::key;
@@ -293,7 +296,77 @@ pub fn optional_point(text: Option<&str>) -> Result<Option<Point>, Failure> {
     text.map(point).transpose()
 }
 
-/// The same of a point that lies ahead.
+/// [`optional_point`], or the time of a pin or a long-term state of this name.
+pub async fn point_in(
+    storage: &SharedStorage,
+    text: Option<&str>,
+) -> Result<Option<Point>, Failure> {
+    let Some(text) = text else {
+        return Ok(None);
+    };
+    let open = || Ok(storage.clone());
+    or_name(point(text), text, open).await.map(Some)
+}
+
+/// [`point_in`] for an archive that is opened only if the text may be a name.
+pub async fn point_at(url: &StorageUrl, text: Option<&str>) -> Result<Option<Point>, Failure> {
+    let Some(text) = text else {
+        return Ok(None);
+    };
+    or_name_at(point(text), text, url).await.map(Some)
+}
+
+/// Returns what `text` was `parsed` to. If it is no time, it is looked up as a name in the archive.
+pub async fn or_name_at(
+    parsed: Result<Point, Failure>,
+    text: &str,
+    url: &StorageUrl,
+) -> Result<Point, Failure> {
+    or_name(parsed, text, || Ok(url.open_existing()?)).await
+}
+
+async fn or_name(
+    parsed: Result<Point, Failure>,
+    text: &str,
+    open: impl FnOnce() -> Result<SharedStorage, Failure>,
+) -> Result<Point, Failure> {
+    /// An archive can have thousands.
+    const MAX_SHOWN: usize = 20;
+
+    let mut no_time = match parsed {
+        Err(failure) if names::is_name(text) => failure,
+        parsed => return parsed,
+    };
+    let opened = match open() {
+        Ok(storage) => Box::pin(catalog::open(&storage)).await,
+        Err(failure) => Err(failure),
+    };
+    let archive = match opened {
+        Ok(archive) => archive,
+        Err(failure) if failure.exit() == Exit::TryAgain => return Err(failure),
+        Err(failure) => {
+            let why = failure.what;
+            return Err(no_time.effect(format!("it could not be looked up as a name: {why}")));
+        }
+    };
+
+    if let Some(at) = Box::pin(names::resolve(&archive, text)).await? {
+        output::say(&format!("note: `{text}` means {}", time::line(at)));
+        return Ok(Point::Tso(at));
+    }
+    let mut known = Box::pin(names::all(&archive)).await?;
+    if known.len() > MAX_SHOWN {
+        let more = known.split_off(MAX_SHOWN).len();
+        known.push(format!("and {more} more"));
+    }
+    if !known.is_empty() {
+        let known = known.join(", ");
+        no_time.what = format!("{}. The names in the archive are: {known}", no_time.what);
+    }
+    Err(no_time)
+}
+
+/// [`optional_point`] of a point that lies ahead.
 pub fn optional_end(text: Option<&str>) -> Result<Option<Point>, Failure> {
     text.map(|text| understood(text, Point::read_ahead(text)))
         .transpose()

@@ -9,7 +9,7 @@ use pitr_operations::snapshot::derived_snapshot::{self, MadeSnapshot};
 use pitr_restore_worker::Progress;
 use pitr_timeline::{LogSource, When};
 
-use super::args::{OutputArgs, StorageArgs, optional_point};
+use super::args::{OutputArgs, StorageArgs, point_at};
 use super::key_args::KeyArgs;
 use super::verify_restore::RoomArgs;
 use super::{Outcome, output, progress};
@@ -50,7 +50,7 @@ pub(super) async fn make(
     room: &RoomArgs,
     format: OutputArgs,
 ) -> Outcome {
-    let point = optional_point(at)?;
+    let point = point_at(archive, at).await?;
     let temp_dir = room.temp_dir();
     let timeline = storage::timeline(archive, room.env(), temp_dir.clone()).await?;
     let source = LogSource::at(timeline, When::given(point));

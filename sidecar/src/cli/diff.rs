@@ -13,7 +13,7 @@ use pitr_volume::path::VolumePath;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::args::{OutputArgs, RangeArgs, optional_point, start_point};
+use super::args::{OutputArgs, RangeArgs};
 use super::diff_paths::VolumePaths;
 use super::output::Lines;
 use super::past_args::{PastArgs, volume_path};
@@ -251,10 +251,10 @@ pub(super) fn shell_word(text: &str) -> String {
 
 /// Runs the verb.
 pub async fn run(args: Args) -> Outcome {
-    let from = start_point(&args.from)?;
+    let from = args.past.start_point(&args.from).await?;
     let mut source = args
         .past
-        .source(optional_point(args.to.as_deref())?)
+        .source(args.past.point(args.to.as_deref()).await?)
         .await?;
     source.keys = KeySelection::of(args.ranges.sorted_with_escapes()?);
     let (differences, starts_later) =

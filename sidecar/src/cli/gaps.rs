@@ -5,7 +5,7 @@ use pitr_daemon::storage;
 use pitr_failure::{Exit, NextCommand};
 use pitr_timeline::{When, assessment};
 
-use super::args::{OutputArgs, StorageArgs, optional_point};
+use super::args::{OutputArgs, StorageArgs, point_at};
 use super::completeness_report::{self, CompletenessReport};
 use super::{Outcome, output, progress};
 
@@ -23,7 +23,7 @@ pub struct Args {
     #[command(flatten)]
     pub(super) storage: StorageArgs,
     /// Check only up to this point in time: a date and time (`2026-11-22 09:10:28`, local unless it has an offset), `20:48`, `-10m`, Unix
-    /// time, a TSO or `latest`. Default: `latest`.
+    /// time, a TSO, `latest`, or the name of a pin or a long-term state. Default: `latest`.
     #[arg(
         long,
         alias = "restored-ts",
@@ -37,8 +37,8 @@ pub struct Args {
 
 /// Runs the verb.
 pub async fn run(args: Args) -> Outcome {
-    let point = optional_point(args.at.as_deref())?;
     let url = &args.storage.storage;
+    let point = point_at(url, args.at.as_deref()).await?;
     let timeline = storage::timeline(url, Env::default(), std::env::temp_dir()).await?;
     let bar = progress::spinner("reading metadata");
     let found = assessment::find_gaps(&timeline, &When::given(point)).await;

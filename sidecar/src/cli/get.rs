@@ -10,7 +10,7 @@ use pitr_timeline::KeySelection;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::args::{OutputArgs, optional_point};
+use super::args::OutputArgs;
 use super::past_args::PastArgs;
 use super::versions::{Version, parse_key};
 use super::{Outcome, archive, output, progress};
@@ -26,8 +26,8 @@ Examples:
 pub struct Args {
     /// The key: plain text, text with `\xFD` escapes as `scan` prints it, `hex:6B6579`, or `encoded:` followed by an encoded key in hex.
     key: String,
-    /// Point in time: a date and time (`2026-11-22 09:10:28`, local unless it has an offset), `20:48`, `-10m`, Unix time, a TSO or
-    /// `latest`. Default: `latest`.
+    /// Point in time: a date and time (`2026-11-22 09:10:28`, local unless it has an offset), `20:48`, `-10m`, Unix time, a TSO,
+    /// `latest`, or the name of a pin or a long-term state. Default: `latest`.
     #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
     at: Option<String>,
     /// Print only the raw bytes of the value. By default, non-printable bytes are escaped as `\xFD`.
@@ -56,7 +56,7 @@ pub async fn run(args: Args) -> Outcome {
     let key = parse_key(&args.key)?;
     let mut source = args
         .past
-        .source(optional_point(args.at.as_deref())?)
+        .source(args.past.point(args.at.as_deref()).await?)
         .await?;
     source.keys = KeySelection::key(&key);
     let bar = progress::spinner("reading the archive");

@@ -5,7 +5,7 @@ use std::fmt;
 use pitr_failure::{Code, Exit, Failure, advice, command};
 use pitr_operations::past;
 
-use super::args::{OutputArgs, optional_point};
+use super::args::OutputArgs;
 use super::output::Lines;
 use super::past_args::PastArgs;
 pub(super) use super::versions::Version;
@@ -26,7 +26,7 @@ pub struct Args {
     /// The key: plain text, text with `\xFD` escapes as `scan` prints it, `hex:6B6579`, or `encoded:` followed by an encoded key in hex.
     key: String,
     /// Omit versions after this point in time: a date and time (`2026-11-22 09:10:28`, local unless it has an offset), `20:48`, `-10m`,
-    /// Unix time, a TSO or `latest`. Default: `latest`.
+    /// Unix time, a TSO, `latest`, or the name of a pin or a long-term state. Default: `latest`.
     #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
     at: Option<String>,
     /// Print at most this many versions.
@@ -56,11 +56,16 @@ pub async fn run(args: Args) -> Outcome {
     let key = parse_key(&args.key)?;
     let source = args
         .past
-        .source(optional_point(args.at.as_deref())?)
+        .source(args.past.point(args.at.as_deref()).await?)
         .await?;
     let uri = source.timeline.info().uri.clone();
     let mut history = past::history::History::open(source, &key, args.past.options()).await?;
     output::warn_of(history.warnings());
+    if history.is_long_term() {
+        output::say(
+            "warning: this is a long-term state, so only the version that the key had at its time is known",
+        );
+    }
     let (limit, mut shown) = (args.limit.unwrap_or(u64::MAX), 0);
     let mut out = Lines::new(args.output.json);
     while shown < limit

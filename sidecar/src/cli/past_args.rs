@@ -15,7 +15,7 @@ use pitr_restore_worker::Env;
 use pitr_timeline::{Begin, LogSource, Policy, When};
 use pitr_volume::path::VolumePath;
 
-use super::args::StorageArgs;
+use super::args::{StorageArgs, or_name_at, point_at, start_point};
 use super::key_args::{KeyArgs, SnapshotKeyArgs};
 
 /// Where the past is read from, and with what.
@@ -69,6 +69,16 @@ impl PastArgs {
     /// The archive.
     pub fn url(&self) -> StorageUrl {
         self.storage.storage.clone()
+    }
+
+    /// Reads a point in time, or a name in the archive.
+    pub async fn point(&self, text: Option<&str>) -> Result<Option<Point>, Failure> {
+        point_at(&self.storage.storage, text).await
+    }
+
+    /// The same for the start of an interval.
+    pub async fn start_point(&self, text: &str) -> Result<Point, Failure> {
+        or_name_at(start_point(text), text, &self.storage.storage).await
     }
 
     /// The log up to a moment; up to its end if `None`.

@@ -29,7 +29,7 @@ use pitr_timeline::{Begin, KeySelection, LogSource, Policy, VolumeRename, When};
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::args::{OutputArgs, PdArgs, StorageArgs, optional_point};
+use super::args::{OutputArgs, PdArgs, StorageArgs, point_at};
 use super::interrupt::Interrupt;
 use super::key_args::{KeyArgs, SnapshotKeyArgs};
 use super::reading::reading_until;
@@ -59,7 +59,7 @@ pub struct Args {
     #[command(flatten)]
     pub(super) storage: StorageArgs,
     /// Point in time to restore to: a date and time (`2026-11-22 09:10:28`, local unless it has an offset), `20:48`, `-10m`, Unix time, a
-    /// TSO or `latest`. Default: `latest`.
+    /// TSO, `latest`, or the name of a pin or a long-term state. Default: `latest`.
     #[arg(
         long,
         alias = "restored-ts",
@@ -307,7 +307,7 @@ impl Args {
 
     /// Opens everything that is read.
     async fn source(&self) -> Result<(LogSource, Options), Failure> {
-        let point = optional_point(self.at.as_deref())?;
+        let point = point_at(&self.storage.storage, self.at.as_deref()).await?;
         let mut options = Options {
             staging: self.staging().await?,
             ..self.write.options(self.temp_dir.as_ref())

@@ -9,7 +9,7 @@ use pitr_timeline::KeySelection;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::args::{OutputArgs, RangeArgs, optional_point};
+use super::args::{OutputArgs, RangeArgs};
 use super::output::Lines;
 use super::past_args::PastArgs;
 use super::versions::Version;
@@ -26,8 +26,8 @@ Examples:
 pub struct Args {
     #[command(flatten)]
     ranges: RangeArgs,
-    /// Point in time: a date and time (`2026-11-22 09:10:28`, local unless it has an offset), `20:48`, `-10m`, Unix time, a TSO or
-    /// `latest`. Default: `latest`.
+    /// Point in time: a date and time (`2026-11-22 09:10:28`, local unless it has an offset), `20:48`, `-10m`, Unix time, a TSO,
+    /// `latest`, or the name of a pin or a long-term state. Default: `latest`.
     #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
     at: Option<String>,
     /// Print at most this many keys.
@@ -62,7 +62,7 @@ pub async fn run(args: Args) -> Outcome {
     let wanted = args.ranges.sorted_with_escapes()?;
     let mut source = args
         .past
-        .source(optional_point(args.at.as_deref())?)
+        .source(args.past.point(args.at.as_deref()).await?)
         .await?;
     source.keys = KeySelection::of(wanted.clone());
     let data = PastData::open(source, Versions::Newest, args.past.options()).await?;

@@ -14,7 +14,7 @@ use pitr_operations::verification::{self, Verified};
 use pitr_restore_worker::{Env, Progress};
 use pitr_timeline::{KeySelection, LogSource, Timeline, When};
 
-use super::args::{OutputArgs, PdArgs, RangeArgs, StorageArgs, optional_point};
+use super::args::{OutputArgs, PdArgs, RangeArgs, StorageArgs, point_at};
 use super::key_args::KeyArgs;
 use super::{Outcome, output, progress};
 
@@ -34,8 +34,8 @@ Examples:
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// Point in time to verify: a date and time (`2026-11-22 09:10:28`, local unless it has an offset), `20:48`, `-10m`, Unix time, a TSO
-    /// or `latest`. Default: a random point in time.
+    /// Point in time to verify: a date and time (`2026-11-22 09:10:28`, local unless it has an offset), `20:48`, `-10m`, Unix time, a TSO,
+    /// `latest`, or the name of a pin or a long-term state. Default: a random point in time.
     #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
     at: Option<String>,
     #[command(flatten)]
@@ -130,7 +130,7 @@ impl ArchiveArgs {
 
 /// Runs `verify restore`.
 pub async fn run(args: Args) -> Outcome {
-    let point = optional_point(args.at.as_deref())?;
+    let point = point_at(&args.archive.storage.storage, args.at.as_deref()).await?;
     let archive = args.archive.open().await?;
     let point = match point {
         Some(point) => point,
@@ -142,7 +142,7 @@ pub async fn run(args: Args) -> Outcome {
 
 /// Runs `verify live`.
 pub async fn run_live(args: LiveArgs) -> Outcome {
-    let point = optional_point(args.at.as_deref())?;
+    let point = point_at(&args.archive.storage.storage, args.at.as_deref()).await?;
     let (keys, cluster) = (args.ranges.sorted()?, args.pd.connect().await?);
     let archive = args.archive.open().await?;
     let verifying = args.archive.verify(archive, point, keys, Some(&cluster));

@@ -9,13 +9,16 @@ use pitr_format::Ts;
 use pitr_foundation::time::{self, Point, Shown};
 use pitr_juicefs::diff::Differences;
 use pitr_juicefs::model::tree::Tree;
+use pitr_operations::past::PastData;
 use pitr_operations::past::view::View;
-use pitr_timeline::KeySelection;
+use pitr_restore_worker::restore::Versions;
+use pitr_timeline::{KeySelection, LogSource, When};
 use pitr_volume::ranges::setting_key;
+use pitr_volume::setting::Setting;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::args::{OutputArgs, optional_point};
+use super::args::OutputArgs;
 use super::interrupt::Interrupt;
 use super::past_args::PastArgs;
 use super::{Outcome, output};
@@ -33,8 +36,8 @@ The view runs until it is interrupted.";
 pub struct Args {
     #[command(flatten)]
     past: PastArgs,
-    /// Point in time: a date and time (`2026-11-22 09:10:28`, local unless it has an offset), `20:48`, `-10m`, Unix time, a TSO or
-    /// `latest`. Default: `latest`.
+    /// Point in time: a date and time (`2026-11-22 09:10:28`, local unless it has an offset), `20:48`, `-10m`, Unix time, a TSO,
+    /// `latest`, or the name of a pin or a long-term state. Default: `latest`.
     #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
     at: Option<String>,
     /// Serve this JuiceFS volume with its newest settings. Use this if its bucket or credentials have changed since the point in time. Can
@@ -103,7 +106,7 @@ async fn serve(args: &Args) -> Outcome {
     let security = args.security()?;
     // Before the archive is read, so that a wrong address is known at once.
     let listener = args.bind()?;
-    let at = optional_point(args.at.as_deref())?;
+    let at = args.past.point(args.at.as_deref()).await?;
     let address = listener.local_addr().unwrap_or(args.listen);
     let mut view = View::open(args.past.source(at).await?, args.past.options()).await?;
     for volume in &args.latest_settings {
@@ -128,11 +131,35 @@ impl Args {
     async fn latest_setting(&self, volume: &str, at: Ts) -> Result<Vec<u8>, Failure> {
         let mut source = self.past.source(None).await?;
         source.keys = KeySelection::key(&setting_key(volume));
+        let then = LogSource {
+            when: When::at(at),
+            ..source.clone()
+        };
+        if then.is_before_log().await? {
+            // No log leads from a long-term state to the present.
+            let own = self.setting_in(then, volume).await?;
+            let latest = match self.setting_in(source, volume).await {
+                Err(failure) if failure.code == Code::VolumeNotInArchive => return Ok(own),
+                latest => latest?,
+            };
+            let uuid = |value: &[u8]| Setting::parse(value).ok().map(|setting| setting.uuid);
+            let is_same_volume = uuid(&latest) == uuid(&own);
+            return Ok(if is_same_volume { latest } else { own });
+        }
+
         let log = Differences::open(source, &Point::Tso(at), self.past.options()).await?;
         let tree = Tree::new(log.data(), volume, at);
         log.data()
             .while_read(tree.setting_for(log.moments()[1]))
             .await
+    }
+
+    async fn setting_in(&self, source: LogSource, volume: &str) -> Result<Vec<u8>, Failure> {
+        let opening = PastData::open(source, Versions::Newest, self.past.options());
+        let data = Box::pin(opening).await?;
+        let at = data.plan().restored;
+        let tree = Tree::new(&data, volume, at);
+        data.while_read(tree.setting_for(at)).await
     }
 
     fn security(&self) -> Result<Security, Failure> {

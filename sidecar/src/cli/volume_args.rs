@@ -8,9 +8,9 @@ use pitr_juicefs::diff::Differences;
 use pitr_juicefs::model::volumes;
 use pitr_juicefs::search::Archived;
 use pitr_operations::past::Access;
-use pitr_timeline::{KeySelection, LogSource, Warning};
+use pitr_timeline::{KeySelection, LogSource, Warning, When};
 
-use super::args::{OutputArgs, optional_point, start_point};
+use super::args::OutputArgs;
 use super::diff::{FileType, shell_word};
 use super::output;
 use super::past_args::PastArgs;
@@ -30,7 +30,7 @@ pub(super) struct ArchivedVolume {
 impl ArchivedVolume {
     /// Returns the name of the volume, and its keys up to a point in time.
     pub async fn source(&self, at: Option<&str>) -> Result<(String, LogSource), Failure> {
-        let mut source = self.past.source(optional_point(at)?).await?;
+        let mut source = self.past.source(self.past.point(at).await?).await?;
         let volume = match &self.volume {
             Some(volume) => volume.clone(),
             None => volumes::only(source.clone(), &self.past.options()).await?,
@@ -69,14 +69,28 @@ impl Interval {
         volume: &ArchivedVolume,
         access: Access,
     ) -> Result<(String, Differences, Start), Failure> {
-        let from = self.from.as_deref().map(start_point).transpose()?;
+        let from = match &self.from {
+            Some(from) => Some(volume.past.start_point(from).await?),
+            None => None,
+        };
         let (name, source) = volume.source(self.to.as_deref()).await?;
         let archived = Archived::read(&source).await?;
-        let from = from
+        let asked = from
             .map(|from| from.resolve(source.when.now, Some(archived.end)))
-            .transpose()?
-            .unwrap_or_default()
-            .max(archived.first());
+            .transpose()?;
+        let from = asked.unwrap_or_default().max(archived.first());
+        if let Some(asked) = asked.filter(|asked| *asked < from) {
+            let start = LogSource {
+                when: When::at(asked),
+                ..source.clone()
+            };
+            if matches!(start.is_before_log().await, Ok(true)) {
+                output::say(&format!(
+                    "warning: only the time since {} is searched, because `--since` is a long-term state; `--until` searches such a state",
+                    time::line(from)
+                ));
+            }
+        }
         let log = archived
             .open_since(from, &volume.past.options().with_access(access))
             .await?;
@@ -85,6 +99,11 @@ impl Interval {
                 .iter()
                 .filter(|warning| !matches!(warning, Warning::Rounded(_))),
         );
+        if log.data().plan().long_term().is_some() {
+            output::say(
+                "warning: only the long-term state is searched; the changes that led to it are not known",
+            );
+        }
         if let Some(warning) = archived.unflushed() {
             output::say(&format!("warning: {warning}"));
         }

@@ -18,7 +18,7 @@ use pitr_volume::path::VolumePath;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::args::{OutputArgs, point};
+use super::args::{OutputArgs, or_name_at, point};
 use super::output::Lines;
 use super::past_args::{PastArgs, volume_path};
 use super::volume_args::say_notes;
@@ -51,7 +51,8 @@ pub(super) struct VolumeArgs {
     /// The volume, named by the path in its metadata URL.
     #[arg(long = "volume", value_name = "NAME")]
     pub name: String,
-    /// Point in time: a date and time (`2026-11-22 09:10:28`, local unless it has an offset), `20:48`, `-10m`, Unix time, a TSO.
+    /// Point in time: a date and time (`2026-11-22 09:10:28`, local unless it has an offset), `20:48`, `-10m`, Unix time, a TSO, or the
+    /// name of a pin or a long-term state.
     #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
     pub at: String,
     #[command(flatten)]
@@ -82,11 +83,20 @@ impl BucketArgs {
 }
 
 impl VolumeArgs {
-    /// Opens the log from the moment to its end.
+    /// Opens the log from the point in time to its end, or only the long-term state of that time.
     pub async fn open(&self) -> Result<Differences, Failure> {
-        let at = point(&self.at)?;
+        let at = or_name_at(point(&self.at), &self.at, &self.past.url()).await?;
         let mut source = self.past.source(None).await?;
         source.keys = KeySelection::of(vec![juicefs::range_of(&self.name)]);
+        let mut alone = source.clone();
+        alone.when.point = Some(at.clone());
+        if alone.is_before_log().await? {
+            output::say(
+                "warning: no log leads from this long-term state to the present. The settings of its time are used, and a file counts as \
+                 intact if its contents exist now, even if the volume is about to delete them",
+            );
+            source = alone;
+        }
         let differences = Differences::open(source, &at, self.past.options()).await?;
         output::warn_of(differences.warnings());
         Ok(differences)

@@ -37,7 +37,7 @@ pub struct Args {
     /// follows it.
     #[arg(default_value = "/")]
     path: OsString,
-    /// Point in time: a date and time, `20:48`, `-10m`, Unix time, a TSO. Default: `latest`.
+    /// Point in time: a date and time, `20:48`, `-10m`, Unix time, a TSO, or the name of a pin or a long-term state. Default: `latest`.
     #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
     at: Option<String>,
     /// Also show the type, mode, owner, size, modification time, and the target of a symbolic link.

@@ -14,7 +14,7 @@ use pitr_volume::path::VolumePath;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::args::{OutputArgs, optional_point};
+use super::args::OutputArgs;
 use super::output::Lines;
 use super::past_args::{PastArgs, volume_path};
 use super::volumes_bursts::explain_choice;
@@ -50,8 +50,9 @@ pub struct Args {
     /// becomes `DIR/a/b`.
     #[arg(long, value_name = "DIR")]
     to: PathBuf,
-    /// Point in time: a date and time (`2026-11-22 09:10:28`, local unless it has an offset), `20:48`, `-10m`, Unix time, a TSO. Default:
-    /// the time in each line from `volumes find`, and otherwise just before the burst of destructive changes under the paths.
+    /// Point in time: a date and time (`2026-11-22 09:10:28`, local unless it has an offset), `20:48`, `-10m`, Unix time, a TSO, or the
+    /// name of a pin or a long-term state. Default: the time in each line from `volumes find`, and otherwise just before the burst of
+    /// destructive changes under the paths.
     #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
     at: Option<String>,
     /// The volume, named by the path in its metadata URL. Default: the only volume in the archive.
@@ -135,7 +136,7 @@ pub(super) struct Total {
 
 /// Runs the verb.
 pub async fn run(args: Args) -> Outcome {
-    let at = optional_point(args.at.as_deref())?;
+    let at = args.past.point(args.at.as_deref()).await?;
     let list = match args.paths_from {
         Some(file) => Some(read_list(file).await?),
         None => None,

@@ -13,7 +13,7 @@ use pitr_volume::path::VolumePath;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::args::{OutputArgs, optional_point, start_point};
+use super::args::OutputArgs;
 use super::diff::shell_word;
 use super::output::Lines;
 use super::past_args::{PastArgs, volume_path};
@@ -148,8 +148,11 @@ pub(super) struct Total {
 
 /// Runs the verb.
 pub async fn run(args: Args) -> Outcome {
-    let since = args.since.as_deref().map(start_point).transpose()?;
-    let until = optional_point(args.until.as_deref())?;
+    let since = match &args.since {
+        Some(since) => Some(args.past.start_point(since).await?),
+        None => None,
+    };
+    let until = args.past.point(args.until.as_deref()).await?;
     let request = Request {
         source: args.past.source(None).await?,
         options: args.past.options(),

@@ -38,7 +38,9 @@ impl History {
         source.keys = KeySelection::key(key);
         // Each version is shown with its time, so those of two volumes are not mixed up.
         source.policy.accept_destroyed = true;
+        let is_long_term = source.is_before_log().await?;
         let snapshot = match &source.policy.begin {
+            _ if is_long_term => None,
             Begin::Given(base) => Some(base.ts),
             _ => oldest_snapshot(&source.timeline).await?,
         };
@@ -54,7 +56,9 @@ impl History {
             let data = PastData::open(source, Versions::All, options.clone()).await?;
             oldest = data.while_read(data.get(key, at)).await?;
         }
-        source.policy.begin = Begin::LogOnly;
+        if !is_long_term {
+            source.policy.begin = Begin::LogOnly;
+        }
         let data = PastData::open(source, Versions::All, options).await?;
         Ok(History {
             next: Some(data.plan().restored),
@@ -69,6 +73,11 @@ impl History {
         let all = self.data.plan().warnings().iter();
         all.filter(|warning| !matches!(warning, Warning::ChangesOnly(_)))
             .collect()
+    }
+
+    /// Whether it is read from a long-term state, which has at most one version.
+    pub fn is_long_term(&self) -> bool {
+        self.data.plan().long_term().is_some()
     }
 
     /// The next versions; `None` at the end.

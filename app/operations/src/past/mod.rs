@@ -112,6 +112,7 @@ impl Selection {
         let mut log = source.choose().await?;
         let is_query = options.access != Access::Served;
         let cache = match options.index_dir.clone() {
+            Some(_) if log.is_long_term() => None,
             Some(_) if is_query && log.plan_by_keys(MIN_CACHED_BYTES).await => None,
             Some(dir) => Some(IndexCache::of(dir, &log, options.access).await?),
             None => None,
@@ -127,8 +128,10 @@ impl Selection {
         };
         let is_new = index.is_none();
         let mut selection = Selection::with(plan, versions, options, index).await?;
-        // A snapshot in doubt may be another one than that after which the entry is named.
-        let is_reusable = !selection.is_empty && !selection.plan.is_snapshot_in_doubt();
+        // A snapshot in doubt, or a state that replaces a refused log, may not be the one after which the entry is named.
+        let is_reusable = !selection.is_empty
+            && !selection.plan.is_snapshot_in_doubt()
+            && selection.plan.long_term().is_none();
         if let Some(cache) = cache.filter(|_| is_new && is_reusable) {
             cache.store(&selection.plan, &selection.index);
         }

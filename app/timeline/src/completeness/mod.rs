@@ -142,6 +142,40 @@ impl Completeness {
         })
     }
 
+    /// That of a long-term state, which needs no log. `defect` is what its entry in the index records.
+    pub(crate) fn of_state(archive: &Archive, at: Ts, defect: Option<Cause>) -> Self {
+        // No gap affects the snapshot at its end, so a defect is judged from the time before.
+        let origin = match defect {
+            Some(_) => Origin::state(at.prev()),
+            None => Origin::snapshot(at, at),
+        };
+        let mut facts = Facts::of_log(at, Some(at), false);
+        facts
+            .gaps
+            .extend(defect.map(|cause| Gap::new((at.prev(), at), cause)));
+        let findings = facts.from_origin(origin, at);
+        let (damage, doubts): (Vec<_>, Vec<_>) =
+            facts.gaps.into_iter().partition(|gap| gap.cause.is_loss());
+
+        Completeness {
+            archive: archive.info.uri.clone(),
+            start: Some(at),
+            until: at,
+            complete_until: origin.at,
+            metas: 0,
+            missing: Vec::new(),
+            unproven: doubts
+                .iter()
+                .map(|gap| Interval::of_unproven(gap, at))
+                .collect(),
+            damage,
+            logs_without_meta: Vec::new(),
+            refusal: refusing_gap(&findings, Some(at), at),
+            findings,
+            unusable_snapshot: None,
+        }
+    }
+
     /// Adds what is known about the snapshots and the rest of an archive that begins with `first`.
     pub(crate) fn add_other_times(&mut self, archive: &ArchiveFacts, first: Origin) {
         let facts = &archive.inventory.facts;

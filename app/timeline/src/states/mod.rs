@@ -9,10 +9,16 @@
 //! Otherwise, a folder is that of a derived snapshot. Released versions delete nothing below [`STATES_DIR`], and no state refers to
 //! anything outside it except the key ring.
 
+pub(crate) mod choice;
+pub mod damage;
 pub mod index;
+pub mod names;
+pub mod open;
 pub mod policy;
 pub mod report;
 pub mod store;
+#[cfg(test)]
+mod reading_tests;
 
 use pitr_format::Ts;
 use uuid::Uuid;

@@ -7,7 +7,7 @@ use pitr_foundation::time::{self, Point};
 use pitr_storage::SharedStorage;
 use pitr_timeline::archive;
 
-use super::super::args::optional_point;
+use super::super::args::point_in;
 
 /// The flags.
 #[derive(Debug, clap::Args)]
@@ -34,8 +34,8 @@ pub(super) struct WindowArgs {
 impl WindowArgs {
     /// The window; the archive is asked for its checkpoint only if `latest` needs it.
     pub async fn resolve(&self, storage: &SharedStorage) -> Result<Span, Failure> {
-        let from = optional_point(self.from.as_deref())?;
-        let to = optional_point(self.to.as_deref())?;
+        let from = point_in(storage, self.from.as_deref()).await?;
+        let to = point_in(storage, self.to.as_deref()).await?;
         let latest = match from == Some(Point::Latest) || to == Some(Point::Latest) {
             true => archive::info(storage.as_ref()).await?.log_max,
             false => None,
@@ -70,6 +70,7 @@ fn window(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cli::args::optional_point;
 
     const NOW: Ts = Ts::compose(1_000_000, 0);
 

@@ -13,9 +13,10 @@ use pitr_foundation::{StorageUrl, time};
 use pitr_standby::cluster::SourceCluster;
 use pitr_standby::state::State;
 use pitr_standby::{PromoteOptions, Promoted};
+use pitr_timeline::states::names::is_name;
 
 use super::WriterArgs;
-use crate::cli::args::{OutputArgs, optional_point};
+use crate::cli::args::{OutputArgs, optional_point, point_at};
 use crate::cli::{Outcome, output};
 
 const EXAMPLES: &str = "\
@@ -84,12 +85,20 @@ pub struct Args {
 }
 
 pub(super) async fn run(args: Args) -> Outcome {
-    let at = optional_point(args.at.as_deref())?;
+    // The archive that resolves a name may be known only to the standby.
+    let parsed = match optional_point(args.at.as_deref()) {
+        Err(_) if !args.without_archive && args.at.as_deref().is_some_and(is_name) => None,
+        parsed => Some(parsed?),
+    };
     let standby = args.writer.connect().await?;
     let url = args
         .storage
         .clone()
         .unwrap_or(State::require(&*standby.cluster).await?.archive.into());
+    let at = match parsed {
+        Some(at) => at,
+        None => point_at(&url, args.at.as_deref()).await?,
+    };
     let source = (!args.without_archive)
         .then(|| args.writer.open(&url))
         .transpose();

@@ -1,0 +1,82 @@
+//! The names that stand for a point in time: those of pins, those that users give to states, and those of periods.
+
+use std::collections::BTreeSet;
+
+use pitr_archive::Archive;
+use pitr_failure::{Code, Failure};
+use pitr_format::Ts;
+use pitr_foundation::time::Point;
+
+use super::index::State;
+use super::policy::Unit;
+use super::{choice, store};
+use crate::holds;
+
+pub use crate::holds::is_name;
+
+/// Returns the time of a pin, else of the state that a user has given this name, else of the state of this period.
+pub async fn resolve(archive: &Archive, name: &str) -> Result<Option<Ts>, Failure> {
+    let pins = holds::list(archive).await?;
+    if let Some(pin) = pins.iter().find(|pin| pin.name == name) {
+        return Ok(Some(pin.at.ts()));
+    }
+
+    let index = store::read(archive.storage()).await?;
+    let candidates = index.states.iter().filter_map(|state| {
+        let distance = distance(state, name)?;
+        let rank = (state.is_discarded(archive), !state.is_sound(), distance);
+        Some((rank, state))
+    });
+    match candidates.min_by_key(|(rank, _)| *rank) {
+        // The log may have the same time, with other data.
+        Some((_, state)) if state.is_discarded(archive) => Err(choice::discarded(archive, state)),
+        found => Ok(found.map(|(_, state)| state.at)),
+    }
+}
+
+/// How far a state is from what a name means; `None` if it does not have the name.
+fn distance(state: &State, name: &str) -> Option<(u64, Ts)> {
+    if state.names.iter().any(|given| given.name == name) {
+        return Some((0, state.at));
+    }
+    let period = state.periods.iter().find(|period| period.name() == name)?;
+    Some(period.distance(state.at))
+}
+
+/// Returns the names of a state: those of users first.
+pub fn of(state: &State) -> Vec<String> {
+    let given = state.names.iter().map(|given| given.name.clone());
+    let periods = state.periods.iter().map(|period| period.name());
+    given.chain(periods).collect()
+}
+
+/// Returns all names that [`resolve`] accepts: those of pins, and then those of states, newest first.
+pub async fn all(archive: &Archive) -> Result<Vec<String>, Failure> {
+    let pins = holds::list(archive).await?;
+    let mut states = store::read(archive.storage()).await?.states;
+    states.retain(|state| !state.is_discarded(archive));
+
+    let mut names: Vec<_> = pins.into_iter().map(|pin| pin.name).collect();
+    names.extend(states.iter().rev().flat_map(of));
+    let mut seen = BTreeSet::new();
+    names.retain(|name| seen.insert(name.clone()));
+    Ok(names)
+}
+
+/// Fails unless a user may give this name to a state.
+pub fn check_new(name: &str) -> Result<(), Failure> {
+    let is_reserved = |unit: &Unit| name.starts_with(&format!("{}-", unit.rule()));
+    // The start of an interval may be a day.
+    let is_day = ["today", "yesterday"].contains(&name.to_lowercase().as_str());
+    let why = if !is_name(name) {
+        holds::name_rule()
+    } else if is_day || Point::parse(name).is_ok() {
+        "it is a point in time".to_owned()
+    } else if Unit::ALL.iter().any(is_reserved) {
+        "names that begin with `weekly-`, `monthly-` or `yearly-` are those of periods".to_owned()
+    } else {
+        return Ok(());
+    };
+    let what = format!("`{name}` is not a valid name for a long-term state: {why}");
+    Err(Failure::new(Code::BadArguments, what).action("choose a name such as `before-upgrade`"))
+}
