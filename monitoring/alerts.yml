@@ -140,6 +140,21 @@ groups:
             The pin {{ $labels.pin }} retains {{ $value | humanize1024 }}B outside the retention period of task {{ $labels.task }}.
             If it is no longer needed, run `tikv-pitr release NAME -s URL`.
           runbook_url: docs/alerts.md#tikvpitrpinned
+      - alert: TikvPitrLongTerm
+        expr: max by (job, task) (tikv_pitr_long_term_damaged_states) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: >-
+            Long-term states of task {{ $labels.task }} are damaged. Run `tikv-pitr status -u PD:2379` for the objects and the fix.
+          runbook_url: docs/alerts.md#tikvpitrlongterm
+      - alert: TikvPitrLongTerm
+        expr: time() - max by (job, task) (tikv_pitr_long_term_verified_ts) / 262144 / 1000 > 30 * 86400
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            A long-term state of task {{ $labels.task }} has not been verified for 30 days. Run `tikv-pitr verify data -s URL`.
+          runbook_url: docs/alerts.md#tikvpitrlongterm
       - alert: TikvPitrNotRestorable
         expr: min by (job, task) (tikv_pitr_protected{cause=~"refused|inexact|no_snapshot|unreadable"}) == 0
         for: 1h

@@ -33,7 +33,7 @@ SECTIONS = {
             "`verification` (test restores), `plaintext` (checking that new flushes are encrypted), "
             "`key_ring` (letting every master key open the log), "
             "`summaries` (summarizing snapshots for restores), `br_backups` (listing the full backups of BR), `completeness` (checking for gaps), "
-            "`audit` (comparing the log with the cluster), "
+            "`audit` (comparing the log with the cluster), `long_term` (verifying the long-term states), "
             "`versions` (checking the versions of the stores)",
         ),
         Metric(
@@ -78,7 +78,7 @@ SECTIONS = {
         ),
         Metric("tikv_pitr_sorted_log_bytes", "counter", "bytes", (), "bytes of the log that this process has sorted (`[log-sorting]`)"),
         Metric("tikv_pitr_restore_time_limit_seconds", "gauge", "seconds", (), "the setting `restore-time-limit`; 0 means no limit"),
-        Metric("tikv_pitr_archive_bytes", "gauge", "bytes", ("task", "part"), "size of the archive, measured once a day: `log`, `snapshots`, `indexes`"),
+        Metric("tikv_pitr_archive_bytes", "gauge", "bytes", ("task", "part"), "size of the archive, measured once a day: `log`, `snapshots`, `indexes`, `long_term`"),
         Metric("tikv_pitr_archive_monthly_bytes", "gauge", "bytes", ("task",), "projected growth of the log in 30 days, based on the last day"),
         Metric(
             "tikv_pitr_archive_monthly_write_requests", "gauge", "requests", ("task",),
@@ -102,6 +102,13 @@ SECTIONS = {
             "tikv_pitr_pinned_bytes", "gauge", "bytes", ("task", "pin"),
             "size of the data that the last truncation retained only because of pins; `pin` is the earliest one",
         ),
+        Metric(
+            "tikv_pitr_long_term_states", "gauge", "states", ("task",),
+            "long-term states; this and the next three are reported by the process that runs the jobs, if the archive has a policy or a state",
+        ),
+        Metric("tikv_pitr_long_term_damaged_states", "gauge", "states", ("task",), "long-term states that need a missing or damaged object"),
+        Metric("tikv_pitr_long_term_bytes", "gauge", "bytes", ("task",), "size of the files of all long-term states, each counted once"),
+        Metric("tikv_pitr_long_term_verified_ts", "gauge", "TSO", ("task",), "time of the oldest verification of a long-term state; absent without a state"),
         Metric("tikv_pitr_plaintext_written", "gauge", "0 or 1", ("task",), "1 if plaintext was written to the encrypted archive in the last day"),
         Metric("tikv_log_backup_task_status", "gauge", "state", ("task",), "0 running, 1 paused, 2 error"),
         Metric("tikv_log_backup_store_checkpoint_ts", "gauge", "TSO", ("task",), "the global checkpoint"),

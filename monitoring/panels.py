@@ -128,6 +128,10 @@ ROWS = {
             {of_cluster("tikv_pitr_upkeep_failures"): "{{task}} {{work}}", of_cluster("tikv_pitr_snapshot_failures"): "{{task}} cluster snapshot"},
         ),
         Chart("Earlier losses", "Gaps and damaged snapshots that the latest state does not need.", "short", {by_task("tikv_pitr_archive_losses"): "{{task}}"}),
+        Chart(
+            "Long-term states", "Snapshots that are retained without the log.", "short",
+            {by_task("tikv_pitr_long_term_states"): "{{task}}", by_task("tikv_pitr_long_term_damaged_states"): "{{task}} damaged"},
+        ),
         Chart("Data retained by pins", "What the last truncation would otherwise have deleted.", "bytes", {by_task("tikv_pitr_pinned_bytes"): "{{task}}"}),
         Chart(
             "Distance to garbage collection", "If it is negative, GC has removed history that the log needs. Values above a day are shown as a day.", "s",

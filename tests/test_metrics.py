@@ -26,7 +26,7 @@ def served():
     found = {}
     for family, kind, name in re.findall(r'\b(log|own)\s*\.(\w+)\(\s*"(\w+)"', code(OBSERVER)):
         found[PREFIXES[family] + name] = LABELS.get(kind, set())
-    labelled = code(SIDECAR) + code(SIDECAR.with_name("health_metrics.rs")) + code(SIDECAR.with_name("import_metrics.rs"))
+    labelled = "".join(code(SIDECAR.with_name(f"{kind}metrics.rs")) for kind in ("", "health_", "import_", "long_term_"))
     # A list of labels follows the help text of those that have any.
     for name, labels in re.findall(r'"(tikv_\w+)",\s*"[^"]*",?\s*\)?,?\s*(?:&\[([^\]]*)\])?', labelled):
         found[name] = set(re.findall(r'"(\w+)"', labels))

@@ -5,9 +5,11 @@ use std::time::Duration;
 use pitr_authority::{AuthorityError, archive_identity};
 use pitr_failure::Failure;
 use pitr_format::Ts;
+use pitr_operations::retention::long_term::store_policy;
 use pitr_operations::retention::period::delete_expired;
 use pitr_timeline::br;
 use pitr_timeline::running::require_deletions;
+use pitr_timeline::states::PolicyChange;
 
 use crate::{Host, Job, Load};
 
@@ -20,6 +22,7 @@ pub struct RetentionJob {
     period: Duration,
     pause: Duration,
     needs_br_pin: bool,
+    policy: PolicyChange,
     /// Everything before this snapshot is deleted, so there is nothing to plan until the next one is old enough.
     deleted_before: Option<Ts>,
 }
@@ -32,6 +35,7 @@ impl RetentionJob {
             // Soon, so that a process which is restarted often deletes at all; not at once, so that a mistyped period can be corrected.
             pause: flush_interval,
             needs_br_pin: false,
+            policy: PolicyChange::default(),
             deleted_before: None,
         }
     }
@@ -43,6 +47,12 @@ impl RetentionJob {
             needs_br_pin,
             ..self
         }
+    }
+
+    /// Stores these settings for long-term states before each run. Without them, the stored policy applies.
+    #[must_use]
+    pub fn with_policy(self, policy: PolicyChange) -> Self {
+        RetentionJob { policy, ..self }
     }
 }
 
@@ -63,6 +73,13 @@ impl<H: Host> Job<H> for RetentionJob {
         if found != own {
             let uri = storage.uri();
             return Err(AuthorityError::OtherCluster { uri, found, own }.into());
+        }
+        if self.policy != PolicyChange::default() {
+            let (storage, policy) = (storage.clone(), self.policy.clone());
+            host.execute(Load::Metadata, async move |_| {
+                store_policy(&storage, &policy).await.map(drop)
+            })
+            .await?;
         }
         // Reported from the first run on, not only once something has expired.
         require_deletions(&storage).await?;

@@ -6,6 +6,7 @@
 //! {"at":470630700887572481,"stored_bytes":{"log":7,"snapshots":5,"indexes":1},"monthly":{"log_bytes":9,"write_requests":3},"measured_seconds":86400}
 //! ```
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use pitr_archive::open::ArchiveInfo;
@@ -22,6 +23,7 @@ use super::Timeline;
 use crate::archive;
 use crate::archive::oldest_change;
 use crate::recovery_window::ArchiveFacts;
+use crate::states::{KeepPolicy, PolicyChange, STATES_DIR, store};
 
 /// How much of the log is measured.
 const MEASURED: Duration = Duration::from_secs(24 * 3600);
@@ -44,6 +46,9 @@ pub struct StoredBytes {
     pub snapshots: u64,
     /// What makes reading faster: sorted parts of the log, copies of metadata.
     pub indexes: u64,
+    /// Long-term states.
+    #[serde(default)]
+    pub long_term: u64,
 }
 
 /// What an archive costs in 30 days, if its log goes on like this.
@@ -101,16 +106,81 @@ pub struct Price {
     pub growth: Option<f64>,
 }
 
+impl Rates {
+    fn storing(self, bytes: u64) -> f64 {
+        bytes as f64 / f64::from(1_u32 << 30) * self.gib_month
+    }
+}
+
 impl Price {
     /// Applies rates to the size and growth of an archive.
     pub fn new(rates: Rates, stored: StoredBytes, monthly: Option<Monthly>) -> Self {
-        let storing = |bytes: u64| bytes as f64 / f64::from(1_u32 << 30) * rates.gib_month;
         Price {
             rates,
-            storage: storing(stored.log + stored.snapshots + stored.indexes),
+            storage: rates.storing(stored.total()),
             requests: monthly
                 .map(|monthly| monthly.write_requests as f64 / 1000.0 * rates.thousand_writes),
-            growth: monthly.map(|monthly| storing(monthly.log_bytes)),
+            growth: monthly.map(|monthly| rates.storing(monthly.log_bytes)),
+        }
+    }
+}
+
+/// The size and price of the long-term states once the policy has all of them, if the data keeps its size. Named states are not included.
+#[derive(Clone, Debug, PartialEq, Serialize, JsonSchema)]
+pub struct LongTermCost {
+    /// The policy that was applied.
+    pub policy: KeepPolicy,
+    /// The number of its states. One that ends both a month and a year counts once.
+    pub states: usize,
+    /// The size of one state: that of the newest snapshot; 0 if there is none.
+    pub state_bytes: u64,
+    /// The assumed percentage of the key ranges that change in a month.
+    pub monthly_change_percent: f64,
+    /// Their size if they share the files of unchanged ranges.
+    pub shared_bytes: u64,
+    /// The monthly price of `shared_bytes`.
+    pub shared_price: f64,
+    /// Their size if they share nothing.
+    pub max_bytes: u64,
+    /// The monthly price of `max_bytes`.
+    pub max_price: f64,
+}
+
+impl LongTermCost {
+    /// Assumes that different ranges change in each month, so that the changes between two states add up.
+    pub fn new(
+        policy: KeepPolicy,
+        state_bytes: u64,
+        monthly_change_percent: f64,
+        rates: Rates,
+    ) -> Self {
+        const WEEK_HOURS: u64 = 7 * 24;
+        const MONTH_HOURS: u64 = 365 * 24 / 12;
+
+        let multiples = |count: u32, hours: u64| (0..u64::from(count)).map(move |n| n * hours);
+        // A week rarely ends with a month; the extra hour keeps their states apart.
+        let ages: BTreeSet<u64> = multiples(policy.weekly, WEEK_HOURS)
+            .map(|age| age + 1)
+            .chain(multiples(policy.monthly, MONTH_HOURS))
+            .chain(multiples(policy.yearly, 12 * MONTH_HOURS))
+            .collect();
+        let changed = |(newer, older): (&u64, &u64)| {
+            let months = (older - newer) as f64 / MONTH_HOURS as f64;
+            (months * monthly_change_percent / 100.0).min(1.0)
+        };
+        let added: f64 = ages.iter().zip(ages.iter().skip(1)).map(changed).sum();
+
+        let max_bytes = state_bytes.saturating_mul(ages.len() as u64);
+        let shared_bytes = max_bytes.min((state_bytes as f64 * (1.0 + added)).round() as u64);
+        LongTermCost {
+            policy,
+            states: ages.len(),
+            state_bytes,
+            monthly_change_percent,
+            shared_bytes,
+            shared_price: rates.storing(shared_bytes),
+            max_bytes,
+            max_price: rates.storing(max_bytes),
         }
     }
 }
@@ -134,14 +204,36 @@ pub struct ArchiveCost {
     pub confidence: Confidence,
     /// The monthly price.
     pub price: Price,
+    /// The projected cost of long-term states; absent without a policy.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub long_term: Option<LongTermCost>,
 }
 
 impl ArchiveCost {
-    /// Reads it from the names and sizes of all objects.
-    pub async fn read(storage: &SharedStorage, rates: Rates) -> Result<Self, Failure> {
+    /// Reads it from the names and sizes of all objects. `keep` replaces parts of the stored policy, for this estimate only.
+    pub async fn read(
+        storage: &SharedStorage,
+        rates: Rates,
+        keep: PolicyChange,
+        monthly_change_percent: f64,
+    ) -> Result<Self, Failure> {
         let timeline = Timeline::open(storage.clone(), Default::default()).await?;
         let facts = ArchiveFacts::read(&timeline).await?;
         let measured = Measured::now(storage, timeline.info()).await?;
+
+        let index = store::read(storage).await?;
+        let keep = PolicyChange {
+            may_shorten: true,
+            ..keep
+        };
+        let policy = keep.apply(&index.policy);
+        let state_bytes = match facts.newest_snapshot_bytes {
+            0 => index.states.last().map_or(0, |state| state.bytes),
+            bytes => bytes,
+        };
+        let long_term = (!policy.is_empty())
+            .then(|| LongTermCost::new(policy, state_bytes, monthly_change_percent, rates));
+
         Ok(ArchiveCost {
             archive: storage.uri(),
             stored_bytes: measured.stored_bytes,
@@ -150,6 +242,7 @@ impl ArchiveCost {
             restore_seconds: facts.restore_seconds,
             confidence: Confidence::of(Duration::from_secs(measured.measured_seconds)),
             price: Price::new(rates, measured.stored_bytes, measured.monthly),
+            long_term,
         })
     }
 }
@@ -229,12 +322,18 @@ fn measured_time(info: &ArchiveInfo) -> (Ts, Duration) {
 }
 
 impl StoredBytes {
+    /// The size of all parts.
+    pub fn total(&self) -> u64 {
+        self.log + self.snapshots + self.indexes + self.long_term
+    }
+
     fn add(&mut self, ObjectInfo { path, size }: &ObjectInfo) {
         let is_snapshot = [SNAPSHOTS_DIR, SHARED_SNAPSHOTS_DIR]
             .iter()
             .any(|folder| path.starts_with(folder));
         let part = match path {
             _ if is_snapshot => &mut self.snapshots,
+            path if path.starts_with(STATES_DIR) => &mut self.long_term,
             path if path.starts_with(OWN_DIR) => &mut self.indexes,
             _ => &mut self.log,
         };
@@ -319,6 +418,7 @@ mod tests {
             other("bases/7/x.sst", 7),
             other("tikv-pitr/bases/9/y.sst", 2),
             other("tikv-pitr/sorted/1/z.log", 4),
+            other("tikv-pitr/states/3-a/w.sst", 8),
         ]
     }
 
@@ -372,11 +472,42 @@ mod tests {
     }
 
     #[test]
+    fn long_term_states_cost_one_copy_and_their_changes() {
+        let rates = Rates {
+            gib_month: 1.0,
+            thousand_writes: 0.0,
+        };
+        let cost = |weekly, monthly, yearly, percent| {
+            let policy = KeepPolicy {
+                weekly,
+                monthly,
+                yearly,
+                ..KeepPolicy::default()
+            };
+            let cost = LongTermCost::new(policy, 1000, percent, rates);
+            (cost.states, cost.shared_bytes, cost.max_bytes)
+        };
+        assert_eq!(cost(0, 12, 0, 10.0), (12, 2100, 12_000));
+        // One year ends with one of the months, the next is a month older than the last, and the other five share nothing.
+        assert_eq!(cost(0, 12, 7, 10.0), (18, 7200, 18_000));
+        assert_eq!(cost(4, 12, 0, 0.0), (16, 1000, 16_000));
+        assert_eq!(cost(0, 12, 0, 100.0), (12, 12_000, 12_000));
+    }
+
+    #[test]
+    fn a_measurement_without_long_term_states_is_read() {
+        let text = r#"{"log":7,"snapshots":5,"indexes":1}"#;
+        let stored: StoredBytes = serde_json::from_str(text).unwrap();
+        assert_eq!((stored.long_term, stored.total()), (0, 13));
+    }
+
+    #[test]
     fn every_object_is_counted_once() {
         let wanted = StoredBytes {
             log: 1120,
             snapshots: 9,
             indexes: 4,
+            long_term: 8,
         };
         let mut stored = StoredBytes::default();
         for object in objects() {

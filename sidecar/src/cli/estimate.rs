@@ -5,9 +5,10 @@ use std::time::Duration;
 use indicatif::HumanCount;
 use pitr_failure::Exit;
 use pitr_foundation::storage::quoted;
-use pitr_timeline::archive_cost::{ArchiveCost, Confidence, Price, Rates};
+use pitr_timeline::archive_cost::{ArchiveCost, Confidence, LongTermCost, Price, Rates};
 
 use super::args::{OutputArgs, StorageArgs};
+use super::keep_args::KeepArgs;
 use super::{Outcome, output, progress};
 
 /// Above any real rate in any currency, and low enough that no price overflows.
@@ -17,10 +18,11 @@ const EXAMPLES: &str = "\
 Examples:
   tikv-pitr estimate -s s3://BUCKET/prod
   tikv-pitr estimate --storage-price 0.01 --request-price 0 -s s3://BUCKET/prod
+  tikv-pitr estimate --keep-monthly 12 --keep-yearly 7 -s s3://BUCKET/prod
 
 The default rates are examples in US dollars; use those of your provider. Monthly figures are
 extrapolated from the last day of the log. Reads, data transfer and future snapshots are not
-included.";
+included. The `--keep-*` flags price another policy for long-term states, and change nothing.";
 
 /// Arguments of `estimate`.
 #[derive(Debug, clap::Args)]
@@ -35,6 +37,11 @@ pub struct Args {
     #[arg(long, value_name = "PRICE", default_value_t = 0.005, value_parser = rate)]
     request_price: f64,
     #[command(flatten)]
+    keep: KeepArgs,
+    /// Percentage of the key ranges that change in a month. Long-term states share the files of the others.
+    #[arg(long, value_name = "PERCENT", default_value_t = 10.0, value_parser = percent)]
+    monthly_change: f64,
+    #[command(flatten)]
     output: OutputArgs,
 }
 
@@ -46,7 +53,7 @@ pub async fn run(args: Args) -> Outcome {
         gib_month: args.storage_price,
         thousand_writes: args.request_price,
     };
-    let cost = ArchiveCost::read(&storage, rates).await;
+    let cost = ArchiveCost::read(&storage, rates, args.keep.change(), args.monthly_change).await;
     bar.finish_and_clear();
     let cost = cost?;
     args.output.show(&cost, || text(&cost))?;
@@ -62,6 +69,14 @@ fn rate(text: &str) -> Result<f64, String> {
         .ok()
         .filter(|rate| (0.0..=MAX_RATE).contains(rate))
         .ok_or_else(|| "expected a price of 0 or more, such as 0.023".to_owned())
+}
+
+fn percent(text: &str) -> Result<f64, String> {
+    let number = text.strip_suffix('%').unwrap_or(text).parse::<f64>();
+    number
+        .ok()
+        .filter(|percent| (0.0..=100.0).contains(percent))
+        .ok_or_else(|| "expected a percentage from 0 to 100, such as 10".to_owned())
 }
 
 /// A number rounded to significant digits, with thousands separators.
@@ -110,6 +125,23 @@ fn price_text(price: &Price, digits: i32) -> String {
     )
 }
 
+fn long_term_text(cost: &LongTermCost) -> String {
+    if cost.state_bytes == 0 {
+        return "unknown: the archive has no snapshot with data yet".to_owned();
+    }
+    format!(
+        "{} states for {}: about {} ({} per month) if {}% of the key ranges change each month (`--monthly-change`); \
+         {} ({} per month) if they share nothing",
+        cost.states,
+        cost.policy,
+        rounded_bytes(cost.shared_bytes, 2),
+        money(cost.shared_price, 2),
+        cost.monthly_change_percent,
+        rounded_bytes(cost.max_bytes, 2),
+        money(cost.max_price, 2)
+    )
+}
+
 fn text(cost: &ArchiveCost) -> String {
     let stored = &cost.stored_bytes;
     let measured = lasting(cost.measured_seconds);
@@ -128,8 +160,12 @@ fn text(cost: &ArchiveCost) -> String {
         ),
         Confidence::High => (2, "high, if the last day of the log was typical".to_owned()),
     };
+    let states = match stored.long_term {
+        0 => String::new(),
+        bytes => format!(", {} of long-term states", output::bytes(bytes)),
+    };
     let mut lines = vec![format!(
-        "stored:     {} of log, {} of snapshots, {} of indexes",
+        "stored:     {} of log, {} of snapshots, {} of indexes{states}",
         output::bytes(stored.log),
         output::bytes(stored.snapshots),
         output::bytes(stored.indexes)
@@ -145,6 +181,9 @@ fn text(cost: &ArchiveCost) -> String {
         lines.push("monthly:    unknown: the log has just started".to_owned());
     }
     lines.push(format!("price:      {}", price_text(&cost.price, digits)));
+    if let Some(long_term) = &cost.long_term {
+        lines.push(format!("long-term:  {}", long_term_text(long_term)));
+    }
     lines.push(format!(
         "rates:      {} per GiB per month (`--storage-price`), {} per 1000 write requests (`--request-price`)",
         cost.price.rates.gib_month, cost.price.rates.thousand_writes
@@ -165,6 +204,7 @@ fn text(cost: &ArchiveCost) -> String {
 #[cfg(test)]
 mod tests {
     use pitr_timeline::archive_cost::{Monthly, StoredBytes};
+    use pitr_timeline::states::KeepPolicy;
 
     use super::*;
 
@@ -206,6 +246,7 @@ mod tests {
             restore_seconds: None,
             confidence: Confidence::Low,
             price: Price::new(rates, stored_bytes, monthly),
+            long_term: None,
         });
         for part in [
             "about 200 GiB of new log and 2,000,000 write requests",
@@ -215,6 +256,29 @@ mod tests {
             "0.02 per GiB",
         ] {
             assert!(text.contains(part), "no {part:?} in {text}");
+        }
+    }
+
+    #[test]
+    fn long_term_states_are_priced_with_and_without_sharing() {
+        let policy = KeepPolicy {
+            monthly: 12,
+            ..KeepPolicy::default()
+        };
+        let rates = Rates {
+            gib_month: 0.02,
+            thousand_writes: 0.0,
+        };
+        let change = percent("10%").unwrap();
+        let text = long_term_text(&LongTermCost::new(policy, 10 << 30, change, rates));
+        for part in [
+            "about 21 GiB (about 0.42 per month) if 10% of",
+            "120 GiB (about 2.4 per month) if they share nothing",
+        ] {
+            assert!(text.contains(part), "no {part:?} in {text}");
+        }
+        for text in ["-1", "101", "NaN", "%"] {
+            assert!(percent(text).is_err(), "{text}");
         }
     }
 

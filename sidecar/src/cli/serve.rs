@@ -10,11 +10,13 @@ use tokio::sync::watch;
 
 use super::Outcome;
 use super::interrupt::Interrupt;
+use super::keep_args::KeepArgs;
 use super::key_args::{KeyArgs, or_environment};
 
 const EXAMPLES: &str = "\
 Examples:
   tikv-pitr serve -u PD:2379 -s s3://BUCKET/prod --retention 7d
+  tikv-pitr serve -u PD:2379 -s s3://BUCKET/prod --retention 7d --keep-monthly 12 --keep-yearly 7
   tikv-pitr serve -u PD:2379 -s s3://BUCKET/prod --store-address STORE:20160
   tikv-pitr serve -u PD:2379 -s s3://BUCKET/prod --master-key local:///etc/pitr.key --copy-to s3://OTHER/prod
   tikv-pitr serve --restore-addr 127.0.0.1:20170 --restore-to rocksdb:DIR --restore-from s3://BUCKET/prod
@@ -42,6 +44,8 @@ pub struct Args {
     /// How far back the archive must be restorable, for example `7d`. Older data is deleted.
     #[arg(long, value_name = "DURATION")]
     retention: Option<String>,
+    #[command(flatten)]
+    keep: KeepArgs,
     /// For TiDB: retain the log that the full backups of BR below this location need.
     #[arg(long, value_name = "URL", hide_short_help = true)]
     br_backups: Option<String>,
@@ -139,11 +143,15 @@ impl Args {
             "restore.allow-insecure",
             self.restore_allow_insecure.then_some(true),
         );
+        flags.set("keep-weekly", self.keep.keep_weekly);
+        flags.set("keep-monthly", self.keep.keep_monthly);
+        flags.set("keep-yearly", self.keep.keep_yearly);
         for (key, value) in [
             ("restore.addr", self.restore_addr),
             ("restore.to", self.restore_to),
             ("storage.url", self.storage),
             ("retention", self.retention),
+            ("keep-timezone", self.keep.keep_timezone),
             ("br-backups", self.br_backups),
             ("copy.url", self.copy_to),
             ("copy.retention", self.copy_retention),

@@ -84,6 +84,11 @@ CASES = {
     ),
     ("TikvPitrDifference", "warning"): ({'tikv_pitr_log_difference{task="t",difference="10 keys"}': "1"}, {'tikv_pitr_log_difference{task="t"}': "0"}),
     ("TikvPitrPinned", "warning"): ({'tikv_pitr_pinned_bytes{task="t",pin="audit"}': "4096"}, {'tikv_pitr_pinned_bytes{task="t"}': "0"}),
+    ("TikvPitrLongTerm", "critical"): ({'tikv_pitr_long_term_damaged_states{task="t"}': "2"}, {'tikv_pitr_long_term_damaged_states{task="t"}': "0"}),
+    ("TikvPitrLongTerm", "warning"): (
+        {'tikv_pitr_long_term_verified_ts{task="t"}': str(-31 * DAY * SECOND)},
+        {'tikv_pitr_long_term_verified_ts{task="t"}': str(-28 * DAY * SECOND)},
+    ),
     ("TikvPitrNotRestorable", "critical"): (
         {'tikv_pitr_protected{task="t",cause="inexact"}': "0"},
         {'tikv_pitr_protected{task="t",cause="paused"}': "0"},

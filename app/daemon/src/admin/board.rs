@@ -9,6 +9,7 @@ use parking_lot::Mutex;
 use pitr_foundation::cluster::members;
 use pitr_foundation::cluster::pause_key::Pause;
 use pitr_foundation::cluster::task_state::TaskState;
+use pitr_operations::log::long_term::LongTermStatus;
 use pitr_operations::status::health::{self, Severity, TaskFacts};
 use pitr_operations::status::sidecar_status::{SidecarStatus, TaskStatus};
 use tokio::sync::Notify;
@@ -30,6 +31,8 @@ pub struct Board {
     loading: Mutex<BTreeMap<String, Instant>>,
     /// Since when tasks fail, until something is written again. A retry that has just begun does not end an outage.
     outages: Mutex<BTreeMap<String, Instant>>,
+    /// The tasks whose jobs this process runs. One is listed twice while cancelled jobs overlap their successors.
+    with_jobs: Mutex<Vec<String>>,
     /// Whether a task was removed. A process that never had one waits for `log start`, which may in turn wait for its health.
     has_lost_task: AtomicBool,
     /// Whether the archives should be read before their interval has passed.
@@ -52,6 +55,7 @@ impl Board {
             log_start: Mutex::default(),
             loading: Mutex::default(),
             outages: Mutex::default(),
+            with_jobs: Mutex::default(),
             has_lost_task: AtomicBool::new(false),
             wants_refresh: AtomicBool::new(false),
             refresh_requested: Notify::new(),
@@ -103,6 +107,29 @@ impl Board {
         } else {
             members::interval_factor(&page.stores)
         }
+    }
+
+    /// Notes that this process has started the jobs of a task.
+    pub fn start_jobs(&self, name: &str) {
+        self.with_jobs.lock().push(name.to_owned());
+    }
+
+    /// Notes that it has ended them. From then on, another process reports the long-term states.
+    pub fn end_jobs(&self, name: &str) {
+        {
+            let mut tasks = self.with_jobs.lock();
+            if let Some(position) = tasks.iter().position(|task| task == name) {
+                tasks.swap_remove(position);
+            }
+        }
+        if !self.runs_jobs(name) {
+            self.task(name, |task| task.long_term = LongTermStatus::default());
+        }
+    }
+
+    /// Returns whether this process runs the jobs of a task. No other one reads its long-term states.
+    pub fn runs_jobs(&self, name: &str) -> bool {
+        self.with_jobs.lock().iter().any(|task| task == name)
     }
 
     /// Asks for the archives to be read again soon.
@@ -258,6 +285,24 @@ mod tests {
         board.set_state("t", 7, TaskState::Running);
         board.set_failing("t", "storage is away", false);
         assert_eq!(attempts(&board), 1);
+    }
+
+    #[test]
+    fn the_long_term_states_are_shown_until_the_last_jobs_end() {
+        let board = Board::new(LIMIT);
+        board.set_state("t", 7, TaskState::Running);
+        assert!(!board.runs_jobs("t"));
+        board.start_jobs("t");
+        board.start_jobs("t");
+        board.task("t", |task| {
+            task.long_term.long_term_problem = Some("timeout".to_owned());
+        });
+        let is_shown = || board.snapshot().tasks["t"].long_term != LongTermStatus::default();
+
+        board.end_jobs("t");
+        assert!(board.runs_jobs("t") && is_shown());
+        board.end_jobs("t");
+        assert!(!board.runs_jobs("t") && !is_shown());
     }
 
     #[test]

@@ -8,6 +8,7 @@ use pitr_operations::status::health::{self, Cause, TaskFacts};
 use pitr_operations::status::sidecar_status::{SidecarStatus, TaskStatus};
 use prometheus::{IntGaugeVec, Registry};
 
+use super::long_term_metrics::LongTermMetrics;
 use super::registration::gauges;
 
 /// Gauges that are replaced at each scrape.
@@ -20,6 +21,7 @@ pub(super) struct HealthMetrics {
     job_overdue: IntGaugeVec,
     job_success: IntGaugeVec,
     job_failure: IntGaugeVec,
+    long_term: LongTermMetrics,
 }
 
 impl HealthMetrics {
@@ -73,6 +75,7 @@ impl HealthMetrics {
                 "When a background job last failed; 0 if it never has.",
                 &["task", "work", "store"],
             )?,
+            long_term: LongTermMetrics::new(registry)?,
         })
     }
 
@@ -89,6 +92,7 @@ impl HealthMetrics {
         ] {
             gauges.reset();
         }
+        self.long_term.show(process);
 
         for task in process.tasks.values() {
             self.show_protection(process, task, lag_limit);

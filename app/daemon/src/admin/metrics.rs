@@ -376,6 +376,7 @@ impl Metrics {
                 ("log", stored.log),
                 ("snapshots", stored.snapshots),
                 ("indexes", stored.indexes),
+                ("long_term", stored.long_term),
             ] {
                 let series = self.archive_bytes.with_label_values(&[task, part]);
                 series.set(bytes as i64);

@@ -10,6 +10,7 @@ mod history;
 pub mod http;
 pub mod import_metrics;
 pub mod log_level;
+mod long_term_metrics;
 pub mod metrics;
 mod page;
 pub mod recent_log;

@@ -28,6 +28,8 @@ use pitr_foundation::time::Schedule;
 use pitr_operations::preflight::Exception;
 use pitr_operations::retention::period::MIN_PERIOD;
 use pitr_storage::Location;
+use pitr_timeline::states::PolicyChange;
+use pitr_timeline::states::policy::{MAX_COUNT, parse_zone};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -72,6 +74,20 @@ pub struct Config {
     /// on every sidecar.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub retention: Option<Span>,
+    /// How many weeks before `retention` have a long-term state: a snapshot of their last second, without the log. At most 9999; requires
+    /// `retention`. The archive stores the number, so omitting or lowering it has no effect; only `log truncate --shorten-policy` lowers it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub keep_weekly: Option<u32>,
+    /// Like `keep-weekly`, for calendar months.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub keep_monthly: Option<u32>,
+    /// Like `keep-weekly`, for calendar years.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub keep_yearly: Option<u32>,
+    /// The time zone in which these weeks, months and years end, for example `Europe/Berlin`. Default: the zone that the archive has stored,
+    /// initially UTC.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub keep_timezone: Option<String>,
     /// For TiDB: the location below which `br backup full` writes its folders (`--br-backups`). The log that `br restore point` needs for a
     /// retained time is never deleted, and `status` shows what BR can restore.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -186,6 +202,10 @@ impl Default for Config {
             source: Source::default(),
             task_name: None,
             retention: None,
+            keep_weekly: None,
+            keep_monthly: None,
+            keep_yearly: None,
+            keep_timezone: None,
             br_backups: None,
             allow_unsafe_version: false,
             store_id: None,
@@ -439,6 +459,22 @@ impl Config {
             .is_some_and(|url| url.is_storage_of(task))
     }
 
+    /// The settings for long-term states. They never shorten the stored policy.
+    pub fn keep_policy(&self) -> PolicyChange {
+        PolicyChange {
+            weekly: self.keep_weekly,
+            monthly: self.keep_monthly,
+            yearly: self.keep_yearly,
+            timezone: self.keep_timezone.clone(),
+            may_shorten: false,
+        }
+    }
+
+    /// Whether any of them is set.
+    pub fn has_keep_policy(&self) -> bool {
+        self.keep_policy() != PolicyChange::default()
+    }
+
     /// `snapshot-interval` for a task.
     pub fn snapshot_interval_of(&self, task: &Task) -> Duration {
         self.interval_of(task, self.snapshot_interval, self.derived.snapshots)
@@ -561,6 +597,36 @@ impl Config {
         refuse("retention", period, rule)
     }
 
+    fn check_keep_policy(&self) -> Result<(), ConfigError> {
+        const NEEDS_RETENTION: &str =
+            "needs `retention`: a long-term state is created when its log is deleted";
+
+        for (key, count) in [
+            ("keep-weekly", self.keep_weekly),
+            ("keep-monthly", self.keep_monthly),
+            ("keep-yearly", self.keep_yearly),
+        ] {
+            let Some(count) = count else { continue };
+            if count > MAX_COUNT {
+                return refuse(key, count, &format!("at most {MAX_COUNT}"));
+            }
+            if self.retention.is_none() {
+                return refuse(key, count, NEEDS_RETENTION);
+            }
+        }
+
+        match &self.keep_timezone {
+            Some(zone) if parse_zone(zone).is_err() => {
+                let rule = "an IANA name such as `UTC` or `Europe/Berlin`";
+                refuse("keep-timezone", zone, rule)
+            }
+            Some(zone) if self.retention.is_none() => {
+                refuse("keep-timezone", zone, NEEDS_RETENTION)
+            }
+            _ => Ok(()),
+        }
+    }
+
     fn check(&self) -> Result<(), ConfigError> {
         self.restore.check(self)?;
         let lacks_pd = self.pd_endpoints.is_empty() && self.restore.to.is_none();
@@ -615,6 +681,7 @@ impl Config {
             return refuse("claim-renewal", self.claim_renewal, "1s to 10m");
         }
         self.check_protection()?;
+        self.check_keep_policy()?;
         let cpu_limit = self.log_sorting.cpu_limit;
         if cpu_limit > Percent::new(100) {
             return refuse("log-sorting.cpu-limit", cpu_limit, "at most 100%");
@@ -709,6 +776,28 @@ mod tests {
             (released.snapshot_interval, released.verify_restore_interval),
             (days(0), days(0))
         );
+    }
+
+    #[test]
+    fn long_term_states_need_retention_and_valid_values() {
+        let lines = "retention = \"7d\"\nkeep-monthly = 12\nkeep-timezone = \"Europe/Berlin\"";
+        let expected = PolicyChange {
+            monthly: Some(12),
+            timezone: Some("Europe/Berlin".to_owned()),
+            ..PolicyChange::default()
+        };
+        assert_eq!(protecting(lines).unwrap().keep_policy(), expected);
+        assert!(!protecting("retention = \"7d\"").unwrap().has_keep_policy());
+
+        for (lines, rule) in [
+            ("keep-yearly = 7", "needs `retention`"),
+            ("keep-timezone = \"UTC\"", "needs `retention`"),
+            ("retention = \"7d\"\nkeep-weekly = 10000", "at most 9999"),
+            ("retention = \"7d\"\nkeep-timezone = \"Mars\"", "IANA"),
+        ] {
+            let refused = protecting(lines).unwrap_err().to_string();
+            assert!(refused.contains(rule), "{refused}");
+        }
     }
 
     #[test]

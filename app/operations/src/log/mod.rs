@@ -4,6 +4,7 @@ pub mod already_running;
 pub mod compact;
 mod continued_archive;
 pub mod job_reports;
+pub mod long_term;
 pub mod lost_history;
 pub mod move_out;
 mod new_archive;

@@ -31,6 +31,7 @@ use serde::Serialize;
 use tokio::time::timeout;
 
 use crate::log::job_reports::JobReports;
+use crate::log::long_term::LongTermStatus;
 use crate::preflight::hazards::{self, Hazard};
 use crate::preflight::own_log_backup::OwnLogs;
 use crate::preflight::prefix_overlap::first_key;
@@ -83,6 +84,9 @@ pub struct TaskReport {
     /// What pins retain outside the retention period; absent if nothing.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pinned: Option<PinnedData>,
+    /// Its long-term states.
+    #[serde(flatten)]
+    pub long_term: LongTermStatus,
     /// All moments that can be restored from the archive alone, in stretches: what `recoverable` promises without the gaps.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub restorable: Vec<Stretch>,
@@ -315,6 +319,7 @@ pub struct ArchiveReading {
     pub facts: ArchiveFacts,
     /// What pins retain outside the retention period.
     pub pinned: Option<PinnedData>,
+    archive: Archive,
 }
 
 impl ArchiveReading {
@@ -345,6 +350,7 @@ impl ArchiveReading {
                 info: timeline.info().clone(),
                 facts: ArchiveFacts::read(&timeline).await?,
                 pinned: PinnedData::read(timeline.archive()).await?,
+                archive: timeline.archive().clone(),
             })
         };
         match timeout(limit, reading).await {
@@ -354,6 +360,11 @@ impl ArchiveReading {
                 limit.as_secs()
             )),
         }
+    }
+
+    /// Reads the long-term states. This is a separate step, because every sidecar reads the rest periodically.
+    pub async fn long_term(&self, limit: Duration) -> LongTermStatus {
+        LongTermStatus::read(&self.archive, limit).await
     }
 }
 
@@ -431,6 +442,10 @@ async fn describe(
         raw_keys::kept_of_task(opened.as_ref()),
     );
     let hazards = hazards?;
+    let long_term = match &looked {
+        Ok(read) => read.long_term(ARCHIVE_TIMEOUT).await,
+        Err(_) => LongTermStatus::default(),
+    };
     let (info, facts, pinned, archive_problem) = match looked {
         Ok(read) => (Some(read.info), read.facts, read.pinned, None),
         Err(problem) => (None, ArchiveFacts::default(), None, Some(problem)),
@@ -463,6 +478,7 @@ async fn describe(
         archive: facts.state,
         archive_problem,
         pinned,
+        long_term,
         needs_full_copy,
         truncated_to: info
             .map(|info| info.truncate_safepoint)

@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 use super::cluster_findings::ClusterFindings;
 use super::copies::CopyStatus;
 use crate::log::job_reports::JobReports;
+use crate::log::long_term::LongTermStatus;
 use crate::retention::pinned::PinnedData;
 
 /// One task on this store.
@@ -69,6 +70,9 @@ pub struct TaskStatus {
     /// What pins retain outside the retention period; absent if nothing.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pinned: Option<PinnedData>,
+    /// Its long-term states, if this process runs its jobs.
+    #[serde(flatten)]
+    pub long_term: LongTermStatus,
     /// The second copy that `serve` maintains, as it was when the archive was last read.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub copy: Option<CopyStatus>,

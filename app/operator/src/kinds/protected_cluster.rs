@@ -61,7 +61,9 @@ use super::{ClusterAddress, Recoverable};
 #[x_kube(
     validation = Rule::new("!has(self.snapshotInterval) || !has(self.snapshotSchedule)")
         .message("specify at most one of snapshotInterval and snapshotSchedule"),
-    validation = Rule::new("!has(self.timeZone) || has(self.snapshotSchedule)").message("timeZone requires snapshotSchedule")
+    validation = Rule::new("!has(self.timeZone) || has(self.snapshotSchedule)").message("timeZone requires snapshotSchedule"),
+    validation = Rule::new("has(self.retention) || !(has(self.keepWeekly) || has(self.keepMonthly) || has(self.keepYearly) || has(self.keepTimezone))")
+        .message("keepWeekly, keepMonthly, keepYearly and keepTimezone require retention")
 )]
 pub struct ProtectedClusterSpec {
     /// The cluster to protect.
@@ -78,6 +80,24 @@ pub struct ProtectedClusterSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(regex(pattern = r"^[1-9][0-9]{0,4}([hdwyHDWMY]|mo)$"))]
     pub retention: Option<String>,
+    /// How many weeks before `retention` have a long-term state: a snapshot of their last second, without the log. The archive stores the
+    /// number, so removing or lowering it has no effect; only `tikv-pitr log truncate --shorten-policy` lowers it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(max = 9999), extend("format" = "int32"))]
+    pub keep_weekly: Option<u32>,
+    /// Like `keepWeekly`, for calendar months.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(max = 9999), extend("format" = "int32"))]
+    pub keep_monthly: Option<u32>,
+    /// Like `keepWeekly`, for calendar years.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(max = 9999), extend("format" = "int32"))]
+    pub keep_yearly: Option<u32>,
+    /// Time zone in which these weeks, months and years end, such as `Europe/Berlin`. Default: the zone that the archive has stored,
+    /// initially UTC.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(regex(pattern = r"^[A-Za-z0-9_+/-]{1,64}$"))]
+    pub keep_timezone: Option<String>,
     /// Interval between snapshots. A restore reads one snapshot and the log after it, so frequent snapshots make restores faster. Default:
     /// `1d`, unless `snapshotSchedule` is set.
     #[serde(default, skip_serializing_if = "Option::is_none")]

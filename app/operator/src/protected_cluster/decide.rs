@@ -7,6 +7,7 @@ use pitr_foundation::time::Schedule;
 use serde_json::Value;
 
 use super::facts::{ClusterFacts, CopyFacts, Deployed, Facts, LogFacts, Storage};
+use super::long_term;
 use crate::conditions::{Finding, Truth, conditions_of};
 use crate::job_state::JobState;
 use crate::kinds::protected_cluster::LogWriter;
@@ -125,6 +126,9 @@ pub fn plan(
             return plan.unknown(object, "BadSchedule", &problem, now);
         }
     };
+    if let Err(problem) = long_term::check_zone(&object.spec) {
+        return plan.unknown(object, "BadTimezone", &problem, now);
+    }
     if writer == LogWriter::Sidecars && object.spec.cluster.tls_secret.is_some() {
         if let Err(problem) = &facts.certificate_for_sidecars {
             return plan.unknown(object, "BadCertificate", problem, now);
@@ -231,12 +235,14 @@ impl Objects<'_> {
             .job(self.owner, &name, Some(START_JOB_STAYS))
     }
 
-    fn retention(&self) -> Option<Value> {
+    fn retention(&self, log: Option<&LogFacts>) -> Option<Value> {
         let until = format!("--until=-{}", self.spec.retention.as_ref()?);
-        let command = self.command(
+        let mut command = self.command(
             &["log", "truncate", "-s", &self.storage.url, &until, "--yes"],
             false,
         );
+        let stored = log.and_then(|log| log.keep_policy.as_ref());
+        command.args.extend(long_term::flags(self.spec, stored));
         // Not all clusters at the same minute.
         let minute = self.owner.uid.bytes().map(u32::from).sum::<u32>() % 60;
         let job = command.cron_job(
@@ -273,7 +279,7 @@ impl Plan {
             .iter()
             .filter(|deployed| !is_wanted(&deployed.name));
         self.delete_deployments = superfluous.map(|deployed| deployed.name.clone()).collect();
-        match objects.retention() {
+        match objects.retention(cluster.log.as_ref()) {
             Some(job) => self.apply.push(job),
             None if facts.has_retention_job => {
                 self.delete_cron_jobs.push(retention_job(objects.owner))
@@ -402,7 +408,9 @@ impl Plan {
         status.estimated_restore_time = takes.map(|seconds| rounded(seconds as f64));
         status.last_snapshot = log.and_then(|log| log.last_snapshot.clone());
         status.last_verification = log.and_then(|log| log.last_verification.clone());
-        let problem = problem.or_else(|| log?.hazard.clone());
+        let problem = problem
+            .or_else(|| log?.hazard.clone())
+            .or_else(|| long_term::ignored(&object.spec, log?.keep_policy.as_ref()?));
         status.problem = problem.as_ref().map(|problem| problem.what.clone());
         status.next_step = problem.map(|problem| problem.next_step);
     }

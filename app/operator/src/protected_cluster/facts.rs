@@ -7,6 +7,7 @@ use pitr_operations::log::status::{self, TaskReport};
 use pitr_operations::preflight::own_log_backup;
 use pitr_operations::status::protection::Protection;
 use pitr_storage::cloud::CloudAccess;
+use pitr_timeline::states::KeepPolicy;
 
 use crate::job_state::JobState;
 use crate::kinds::Recoverable;
@@ -100,6 +101,8 @@ pub struct LogFacts {
     pub trouble: Option<Problem>,
     /// How the log can crash a store or expose data.
     pub hazard: Option<Problem>,
+    /// The policy of long-term states that its archive has stored.
+    pub keep_policy: Option<KeepPolicy>,
 }
 
 impl ClusterFacts {
@@ -179,6 +182,7 @@ impl LogFacts {
         let window = task.window();
         let verifications = task.archive.verifications.iter();
         let last = verifications.max_by_key(|run| run.at.tso);
+        let long_term = task.long_term.long_term.as_ref();
         Some(LogFacts {
             paused: task
                 .extra_pause_information
@@ -194,6 +198,7 @@ impl LogFacts {
                 .hazards
                 .first()
                 .map(|hazard| Problem::new(&hazard.what, &hazard.action)),
+            keep_policy: long_term.map(|report| report.policy.clone()),
             trouble: protection.judge().err().map(Problem::from),
         })
     }

@@ -2,6 +2,7 @@
 
 pub mod decide;
 pub mod facts;
+mod long_term;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -4,7 +4,7 @@ use pitr_archive::Archive;
 use pitr_format::Ts;
 use pitr_foundation::time::{self, Shown};
 use schemars::JsonSchema;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use super::index::{Index, Name, State};
 use super::policy::{KeepPolicy, Period};
@@ -15,7 +15,7 @@ pub const CONTENTS_NOTICE: &str = "a long-term state has only the metadata of a 
      of its objects for as long as the state";
 
 /// The long-term states of an archive.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct StatesReport {
     /// The policy that the archive has stored.
     pub policy: KeepPolicy,
@@ -29,7 +29,7 @@ pub struct StatesReport {
 }
 
 /// One long-term state.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct StateReport {
     /// Its point in time.
     pub at: Shown,
@@ -41,11 +41,13 @@ pub struct StateReport {
     pub new_bytes: u64,
     /// When all its files were last read.
     pub verified: Shown,
+    /// Whether it needs a missing or damaged object.
+    pub damaged: bool,
     /// Why it may not be restorable or exact.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub problem: Option<String>,
     /// The periods whose last second it replaces, and when its names expire.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub notes: Vec<String>,
 }
 
@@ -104,6 +106,7 @@ impl StateReport {
             bytes: state.bytes,
             new_bytes: state.new_bytes,
             verified: time::show(state.verified),
+            damaged: state.damage.is_some() && !state.is_discarded(archive),
             problem,
             notes,
         }

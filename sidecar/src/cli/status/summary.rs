@@ -6,14 +6,18 @@ use std::time::Duration;
 
 use pitr_failure::Code;
 use pitr_foundation::cluster::task_state::{self, StateOnStore, TaskOnStore, TaskState};
+use pitr_operations::log::long_term;
 use pitr_operations::log::status::TaskReport;
 use pitr_operations::status::Report;
 use pitr_operations::status::health::{self, Cause, TaskFacts};
+use pitr_timeline::states::StatesReport;
 
 use crate::cli::{estimate, output};
 
 /// `--verbose` lists all.
 const MAX_LISTED_STORES: usize = 5;
+/// `snapshot list` lists all.
+const MAX_LISTED_STATES: usize = 24;
 
 pub(super) fn lines(report: &Report, lag_limit: Duration) -> Vec<String> {
     let mut lines = vec![report.protection.to_string()];
@@ -93,6 +97,7 @@ fn facts(task: &TaskReport) -> Vec<String> {
             ),
         ));
     }
+    lines.extend(task.long_term.long_term.iter().flat_map(long_term_lines));
     lines.extend(archive.last_proof.iter().map(|proof| {
         field(
             "last check",
@@ -125,12 +130,33 @@ fn facts(task: &TaskReport) -> Vec<String> {
             "size",
             format!(
                 "{}; in a month, the log adds about {} and {} write requests",
-                output::bytes(stored.log + stored.snapshots + stored.indexes),
+                output::bytes(stored.total()),
                 estimate::rounded_bytes(cost.monthly.log_bytes, 2),
                 estimate::rounded(cost.monthly.write_requests as f64, 2)
             ),
         ));
     }
+    lines
+}
+
+fn long_term_lines(report: &StatesReport) -> Vec<String> {
+    let count = report.states.len();
+    let size = output::bytes(report.stored_bytes);
+    let summary = format!("{count} in {size}; policy: {}", report.policy);
+    let mut lines = vec![field("long-term", summary)];
+
+    let newest = report.states.iter().rev().take(MAX_LISTED_STATES);
+    lines.extend(newest.map(|state| output::stored(&format!("  {}", long_term::describe(state)))));
+    if count > MAX_LISTED_STATES {
+        let older = count - MAX_LISTED_STATES;
+        lines.push(format!("  and {older} older; `snapshot list` shows all"));
+    }
+    lines.extend(
+        report
+            .contents_notice
+            .iter()
+            .map(|notice| format!("note: {notice}")),
+    );
     lines
 }
 

@@ -3,6 +3,7 @@
 use pitr_format::Ts;
 use pitr_foundation::time::{self, Point, Shown};
 use pitr_operations::log::job_reports::JobReports;
+use pitr_operations::log::long_term;
 use pitr_operations::status::sidecar_status::TaskStatus;
 
 use super::duration;
@@ -31,6 +32,7 @@ pub(super) fn draw(out: &mut Html, task: &TaskStatus) {
             archive.snapshots.iter().rev().map(Shown::to_second),
             "none",
         );
+        draw_long_term(out, task);
         row(
             out,
             "Pins",
@@ -88,6 +90,27 @@ pub(super) fn draw(out: &mut Html, task: &TaskStatus) {
     }
     draw_jobs(out, &task.job_reports);
     out.markup("</dl>");
+}
+
+/// Only the process that runs the jobs reads the states, so the others cannot say that there are none.
+fn draw_long_term(out: &mut Html, task: &TaskStatus) {
+    let Some(report) = &task.long_term.long_term else {
+        return;
+    };
+    out.markup("<dt>Long-term states<dd><details><summary>")
+        .text(&format!(
+            "{}; policy: {}",
+            report.states.len(),
+            report.policy
+        ))
+        .markup("</summary>");
+    for state in report.states.iter().rev() {
+        out.text(&long_term::describe(state)).markup("<br>");
+    }
+    out.markup("</details>");
+    if let Some(notice) = &report.contents_notice {
+        out.markup("<small>Note: ").text(notice).markup("</small>");
+    }
 }
 
 fn draw_jobs(out: &mut Html, reports: &JobReports) {

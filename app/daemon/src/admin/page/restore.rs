@@ -5,6 +5,7 @@ use pitr_format::Ts;
 use pitr_foundation::storage::quoted;
 use pitr_foundation::time::{self, Point};
 use pitr_operations::status::sidecar_status::TaskStatus;
+use pitr_timeline::states::StateReport;
 
 use super::Overview;
 use super::html::Html;
@@ -46,12 +47,33 @@ pub(super) fn draw(out: &mut Html, overview: &Overview<'_>, task: &TaskStatus) {
             .text(&picked.as_ref().map_or(text.to_owned(), |at| exact_text(*at)))
             .markup("\"></label> <button>Show the command</button></form>"),
     };
+    let states = task.long_term.states();
+    let is_picked = |state: &&StateReport| match (&picked, overview.picked) {
+        (Ok(at), _) => *at == state.at.ts() && !is_restorable(at),
+        (Err(_), name) => state.kept_by.iter().any(|kept| Some(kept.as_str()) == name),
+    };
+    if let Some(state) = states
+        .iter()
+        .filter(is_picked)
+        .min_by_key(|state| state.problem.is_some())
+    {
+        if let Some(problem) = &state.problem {
+            draw_warning(
+                out,
+                &format!("This long-term state has a problem: {problem}."),
+            );
+        }
+        return draw_command(out, task, state.at.ts(), false);
+    }
+
     match picked {
         Ok(at) if is_restorable(&at) => {
             if let Some(doubt) = doubt_at(at) {
                 draw_warning(out, &format!("This time is unproven: {}.", doubt.cause));
             }
-            draw_command(out, task, at);
+            let recoverable = task.archive.recoverable.as_ref();
+            let needs_snapshot = recoverable.is_some_and(|window| window.needs_full_copy);
+            draw_command(out, task, at, needs_snapshot);
         }
         Ok(_) => draw_warning(
             out,
@@ -70,18 +92,13 @@ fn exact_text(at: Ts) -> String {
     }
 }
 
-fn draw_command(out: &mut Html, task: &TaskStatus, at: Ts) {
+fn draw_command(out: &mut Html, task: &TaskStatus, at: Ts, needs_snapshot: bool) {
     let at = quoted(&exact_text(at));
     out.markup("<pre>tikv-pitr restore point -u NEW_PD:2379 -s ")
         .text(&quoted(&task.storage))
         .markup(" --at ")
         .text(&at);
-    if task
-        .archive
-        .recoverable
-        .as_ref()
-        .is_some_and(|window| window.needs_full_copy)
-    {
+    if needs_snapshot {
         out.markup(" --snapshot SNAPSHOT_URL");
     }
     out.markup("</pre><small>The cluster must be empty. Add <code>--master-key</code> if the archive is encrypted.</small>");

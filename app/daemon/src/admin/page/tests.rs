@@ -4,6 +4,7 @@ use pitr_foundation::cluster::task_state::{HeldBy, MemberTask, TaskState};
 use pitr_foundation::time;
 use pitr_timeline::last_proof::{Hole, LastProof};
 use pitr_timeline::recovery_window::{ArchiveState, RecoverableReport};
+use pitr_timeline::states::{StateReport, StatesReport};
 
 use super::*;
 
@@ -79,6 +80,33 @@ fn shown_at(tasks: Vec<TaskStatus>, stores: Vec<StoreStatus>, picked: Option<&st
             (flag == "pd").then(|| "pd:1".to_owned())
         }),
     })
+}
+
+#[test]
+fn a_long_term_state_is_listed_and_can_be_picked_by_name_or_time() {
+    let at = ago(9_000_000);
+    let mut task = task("t", TaskState::Running);
+    task.long_term.long_term = Some(StatesReport {
+        states: vec![StateReport {
+            at: at.clone(),
+            kept_by: vec!["monthly-2026-09".to_owned()],
+            bytes: 0,
+            new_bytes: 0,
+            verified: ago(60),
+            damaged: false,
+            problem: None,
+            notes: Vec::new(),
+        }],
+        ..StatesReport::default()
+    });
+    let page = |picked: Option<&str>| shown_at(vec![task.clone()], Vec::new(), picked);
+    let line = format!("{}: monthly-2026-09", at.to_second());
+    assert!(page(None).contains(&line));
+
+    let has_command = |picked: &str| page(Some(picked)).contains("<pre>tikv-pitr restore point");
+    assert!(has_command("monthly-2026-09"));
+    assert!(has_command(&at.tso.to_string()));
+    assert!(!has_command(&ago(8_000_000).tso.to_string()));
 }
 
 #[test]

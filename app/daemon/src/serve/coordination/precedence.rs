@@ -206,6 +206,7 @@ fn rank(config: &Config, task: &Task) -> usize {
         (40, protects && config.retention.is_some()),
         (10, protects && config.copy.url.is_some()),
         (10, protects && config.br_backups.is_some()),
+        (5, protects && config.has_keep_policy()),
         (
             1,
             config.snapshot_schedule.is_some() || !config.snapshot_interval_of(task).is_zero(),

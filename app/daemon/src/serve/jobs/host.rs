@@ -174,11 +174,12 @@ impl Host for TaskHost {
     }
 }
 
-/// Reports the state of a task's snapshots until it is dropped. After that, the next coordinator does.
+/// Reports the state of a task's snapshots and long-term states until it is dropped. After that, the next coordinator does.
 pub(super) struct SnapshotReporting<'a>(&'a TaskHost);
 
 impl<'a> SnapshotReporting<'a> {
     pub fn start(host: &'a TaskHost) -> Self {
+        host.runner.reports.board.start_jobs(&host.task.name);
         host.report_snapshots(0, None);
         SnapshotReporting(host)
     }
@@ -187,5 +188,6 @@ impl<'a> SnapshotReporting<'a> {
 impl Drop for SnapshotReporting<'_> {
     fn drop(&mut self) {
         self.0.runner.reports.forget_snapshots(&self.0.task.name);
+        self.0.runner.reports.board.end_jobs(&self.0.task.name);
     }
 }

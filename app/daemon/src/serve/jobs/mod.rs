@@ -26,7 +26,7 @@ use pitr_cluster::tasks::Task;
 use pitr_foundation::cluster::Cluster;
 use pitr_jobs::{
     Audit, BrBackups, Completeness, DerivedSnapshots, Flushes, Index, KeyRingJob, LogSorting,
-    RetentionJob, Snapshots, Summaries, Verifications, VolumeSorting,
+    RetentionJob, Snapshots, StateVerifications, Summaries, Verifications, VolumeSorting,
 };
 use pitr_operations::log::compact;
 use pitr_operations::log::job_reports::JobSettings;
@@ -96,7 +96,8 @@ impl JobRunner {
         let retention = match config.retention {
             Some(period) if is_protected => Some(
                 RetentionJob::new(period.get(), flush_interval)
-                    .with_br_backups(config.br_backups.is_some()),
+                    .with_br_backups(config.br_backups.is_some())
+                    .with_policy(config.keep_policy()),
             ),
             _ => None,
         };
@@ -124,6 +125,9 @@ impl JobRunner {
             )
             .with_snapshot_interval(config.snapshot_interval_of(task))
         });
+        // Without `storage.url`, a scheduled `log truncate` may create them, as it does under the operator.
+        let state_verifications =
+            (retention.is_some() || checks_gaps || !is_protected).then(StateVerifications::new);
         let key_ring = task.is_encrypted().then(|| KeyRingJob::new(config.source));
         let sorting = runner.sorting(Flushes::of_coordinator(config.source));
         let volume_sorting = (is_protected && config.log_sorting.volumes && sorting.is_none())
@@ -144,6 +148,7 @@ impl JobRunner {
             host.repeat(Upkeep::Retention, missing_retention),
             host.repeat(Upkeep::Audit, audit),
             host.repeat(Upkeep::Verification, verifications),
+            host.repeat(Upkeep::LongTerm, state_verifications),
             host.repeat(
                 Upkeep::Completeness,
                 checks_gaps.then(Completeness::default)

@@ -25,6 +25,8 @@ pub(super) enum Upkeep {
     Audit,
     /// Test restores.
     Verification,
+    /// The verification of the long-term states.
+    LongTerm,
     /// The search for gaps.
     Completeness,
     /// Snapshots that are made from the archive.
@@ -68,6 +70,7 @@ impl Upkeep {
             Upkeep::Copy => ("copy", DATA_LIMIT),
             Upkeep::Audit => (AUDIT_JOB, audit_pin::LIFETIME),
             Upkeep::Verification => (VERIFICATION_JOB, DATA_LIMIT),
+            Upkeep::LongTerm => ("long_term", DATA_LIMIT),
             Upkeep::Completeness => (COMPLETENESS_JOB, DATA_LIMIT),
             Upkeep::Snapshots => ("snapshots", DATA_LIMIT),
             Upkeep::Summaries => ("summaries", DATA_LIMIT),

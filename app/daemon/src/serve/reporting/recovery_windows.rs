@@ -7,6 +7,7 @@ use std::time::Duration;
 use pitr_cluster::tasks::Task;
 use pitr_foundation::cluster::Cluster;
 use pitr_foundation::time;
+use pitr_operations::log::long_term::LongTermStatus;
 use pitr_operations::log::lost_history;
 use pitr_operations::log::status::ArchiveReading;
 use pitr_operations::status::copies;
@@ -144,6 +145,12 @@ impl RecoveryWindows {
             .filter(|_| self.reports.board.interval_factor() > 1);
         let storage = (self.open_storage)(&task.info);
         let read = ArchiveReading::read_with(storage, newest_store, READ_TIMEOUT).await;
+        let long_term = match &read {
+            Ok(read) if self.reports.board.runs_jobs(&task.name) => {
+                read.long_term(READ_TIMEOUT).await
+            }
+            _ => LongTermStatus::default(),
+        };
         let backoff = RETRY_INTERVAL.saturating_mul(2_u32.saturating_pow(failures));
         let (interval, failures) = match &read {
             Ok(read) if has_flushed && read.facts.window().defect().is_none() => (READ_INTERVAL, 0),
@@ -162,6 +169,7 @@ impl RecoveryWindows {
             status.archive_problem = read.as_ref().err().cloned();
             if let Ok(read) = read {
                 (status.archive, status.pinned) = (read.facts.state, read.pinned);
+                status.long_term = long_term;
             }
         });
         Some(LastRead {

@@ -35,6 +35,7 @@ pub fn report(lag_seconds: f64, code: Option<&str>) -> Vec<TaskReport> {
         },
         archive_problem: None,
         pinned: None,
+        long_term: LongTermStatus::default(),
         restorable: Vec::new(),
         needs_full_copy: None,
         truncated_to: None,

@@ -11,6 +11,7 @@ use pitr_foundation::storage::quoted;
 use pitr_timeline::br::BrWindow;
 use pitr_timeline::last_runs::LastRun;
 use pitr_timeline::recovery_window::{DamagedSnapshot, Defect};
+use pitr_timeline::states::StateReport;
 
 use super::facts::TaskFacts;
 use crate::log::job_reports::{JobSettings, JobStatus};
@@ -109,6 +110,15 @@ pub enum Cause<'a> {
     JobOverdue(&'a JobStatus),
     /// A snapshot cannot be used.
     DamagedSnapshot(&'a DamagedSnapshot),
+    /// Long-term states need a missing or damaged object.
+    DamagedStates {
+        /// The oldest of them.
+        oldest: &'a StateReport,
+        /// Their number.
+        count: usize,
+    },
+    /// The index of the long-term states cannot be read.
+    UnreadableStates(&'a str),
     /// Objects are lost that only earlier points in time need.
     EarlierLoss,
     /// Pins retain data outside the retention period.
@@ -161,6 +171,7 @@ impl Cause<'_> {
             Cause::Unproven(_) => ("unproven", Warning),
             Cause::VerificationFailed(_) => ("verification_failed", Warning),
             Cause::DamagedSnapshot(_) | Cause::EarlierLoss => ("earlier_loss", Warning),
+            Cause::DamagedStates { .. } | Cause::UnreadableStates(_) => ("long_term", Warning),
             Cause::Difference(_) => ("difference", Warning),
             Cause::JobOverdue(_) => ("job_overdue", Warning),
             Cause::OnlyBr => ("only_br", Warning),
@@ -209,6 +220,7 @@ impl Cause<'_> {
             | Cause::EarlierLoss => "proof",
             Cause::VerificationFailed(_) => "verification",
             Cause::OnlyBr | Cause::BrBackups(_) => "br",
+            Cause::DamagedStates { .. } | Cause::UnreadableStates(_) => "long-term states",
             Cause::Pinned(_) => "pins",
             Cause::Difference(_) => "audit",
             Cause::JobOverdue(_) => "jobs",
@@ -280,6 +292,8 @@ impl Cause<'_> {
             Cause::VerificationFailed(_) => format!("check the archive with `tikv-pitr verify data -s {url}`, then verify again").into(),
             Cause::DamagedSnapshot(_) => advice!["recover the object with `tikv-pitr archive repair -s {url} --from COPY`; if there is no other snapshot, take \
                  one: ", command!["snapshot create", Cluster, "--task-name {name}"]],
+            Cause::DamagedStates { .. } => format!("recover the objects with `tikv-pitr archive repair -s {url} --from COPY`, or from an older version of the bucket; then run `tikv-pitr verify data -s {url}`").into(),
+            Cause::UnreadableStates(_) => format!("run `tikv-pitr snapshot list -s {url}` for the full error; if the index is damaged, rebuild it with `tikv-pitr archive repair -s {url}`").into(),
             Cause::EarlierLoss | Cause::CheckpointLost => format!("list what is missing: `tikv-pitr gaps -s {url}`").into(),
             Cause::Pinned(pinned) => format!(
                 "if the pin is no longer needed, run `tikv-pitr release {} -s {url}`. The pin of a standby advances \
@@ -384,6 +398,20 @@ impl fmt::Display for Cause<'_> {
                 "the snapshot of {} cannot be used for a restore: {what}",
                 at.local
             ),
+            Cause::DamagedStates { oldest, count } => {
+                let at = oldest.at.to_second();
+                let problem = oldest.problem.as_deref().unwrap_or_default();
+                match count {
+                    1 => write!(f, "the long-term state of {at} is damaged: {problem}"),
+                    _ => write!(
+                        f,
+                        "{count} long-term states are damaged: the oldest is that of {at}, {problem}"
+                    ),
+                }
+            }
+            Cause::UnreadableStates(problem) => {
+                write!(f, "the long-term states cannot be read: {problem}")
+            }
             Cause::EarlierLoss => {
                 f.write_str("objects that earlier points in time need are missing or damaged")
             }

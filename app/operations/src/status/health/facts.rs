@@ -8,6 +8,7 @@ use pitr_foundation::cluster::task_state::{self, HeldBy, StateOnStore, TaskOnSto
 use pitr_timeline::recovery_window::{ArchiveState, RecoveryWindow};
 
 use crate::log::job_reports::JobReports;
+use crate::log::long_term::LongTermStatus;
 use crate::log::status::{StoreError, TaskReport};
 use crate::preflight::hazards::Hazard;
 use crate::retention::pinned::PinnedData;
@@ -42,6 +43,7 @@ pub struct TaskFacts<'a> {
     pub(super) needs_first_snapshot: bool,
     pub(super) snapshot_problem: Option<&'a str>,
     pub(super) pinned: Option<&'a PinnedData>,
+    pub(super) long_term: &'a LongTermStatus,
     pub(super) job_reports: &'a JobReports,
 }
 
@@ -72,6 +74,7 @@ impl<'a> TaskFacts<'a> {
                 || (task.needs_full_copy == Some(true) && task.archive.snapshots.is_empty()),
             snapshot_problem: task.snapshot_problem.as_deref(),
             pinned: task.pinned.as_ref(),
+            long_term: &task.long_term,
             job_reports: &task.job_reports,
         }
     }
@@ -117,6 +120,7 @@ impl<'a> TaskFacts<'a> {
             needs_first_snapshot: lacks_snapshot(&task.archive),
             snapshot_problem,
             pinned: task.pinned.as_ref(),
+            long_term: &task.long_term,
             job_reports: &task.job_reports,
         }
     }

@@ -142,9 +142,19 @@ fn assess_archive<'a>(task: &'a TaskFacts<'a>, causes: &mut Vec<Cause<'a>>) {
             .filter(|br| br.problem.is_some())
             .map(Cause::BrBackups),
     );
+    assess_long_term(task, causes);
     causes.extend(task.pinned.map(Cause::Pinned));
     // Not reached if the archive cannot be read, which makes every job fail.
     assess_jobs(task, causes);
+}
+
+fn assess_long_term<'a>(task: &'a TaskFacts<'a>, causes: &mut Vec<Cause<'a>>) {
+    let problem = task.long_term.long_term_problem.as_deref();
+    causes.extend(problem.map(Cause::UnreadableStates));
+    if let Some(oldest) = task.long_term.damaged().next() {
+        let count = task.long_term.damaged().count();
+        causes.push(Cause::DamagedStates { oldest, count });
+    }
 }
 
 fn assess_jobs<'a>(task: &'a TaskFacts<'a>, causes: &mut Vec<Cause<'a>>) {

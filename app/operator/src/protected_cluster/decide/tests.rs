@@ -1,5 +1,6 @@
 use std::collections::BTreeSet;
 
+use pitr_timeline::states::KeepPolicy;
 use serde_json::json;
 
 use super::*;
@@ -16,6 +17,10 @@ fn object(change: impl FnOnce(&mut ProtectedCluster)) -> ProtectedCluster {
         },
         storage: "backups".to_owned(),
         retention: None,
+        keep_weekly: None,
+        keep_monthly: None,
+        keep_yearly: None,
+        keep_timezone: None,
         snapshot_interval: None,
         base_make_after: None,
         br_backups: None,
@@ -49,6 +54,7 @@ fn log() -> LogFacts {
         restore_seconds: Some(250),
         trouble: None,
         hazard: None,
+        keep_policy: None,
     }
 }
 
@@ -242,6 +248,43 @@ fn processes_of_removed_stores_and_an_unwanted_retention_go() {
     let plan = planned(&with_retention, &found);
     assert!(plan.delete_cron_jobs.is_empty());
     assert!(args(&plan, "CronJob").ends_with("log truncate -s s3://b/p --until=-7d --yes --json"));
+}
+
+#[test]
+fn a_shorter_policy_is_reported_and_does_not_stop_the_truncation() {
+    let planned_with = |zone: &str, keep_policy| {
+        let object = object(|object| {
+            object.spec.retention = Some("7d".to_owned());
+            object.spec.keep_monthly = Some(3);
+            object.spec.keep_yearly = Some(7);
+            object.spec.keep_timezone = Some(zone.to_owned());
+        });
+        let log = LogFacts {
+            keep_policy,
+            ..log()
+        };
+        let start = JobState::Succeeded(json!({}));
+        planned(&object, &facts(LogWriter::TiKV, Some(log), start))
+    };
+
+    let plan = planned_with("Europe/Berlin", None);
+    let flags = "--yes --keep-monthly=3 --keep-yearly=7 --keep-timezone=Europe/Berlin --json";
+    assert!(args(&plan, "CronJob").ends_with(flags));
+    assert_eq!(plan.status.problem, None);
+
+    let stored = KeepPolicy {
+        monthly: 12,
+        yearly: 7,
+        ..KeepPolicy::default()
+    };
+    let plan = planned_with("UTC", Some(stored));
+    assert!(args(&plan, "CronJob").ends_with("--yes --keep-yearly=7 --keep-timezone=UTC --json"));
+    let next_step = plan.status.next_step.unwrap();
+    assert!(next_step.contains("--keep-monthly=3 --shorten-policy"));
+
+    let plan = planned_with("Mars", None);
+    assert!(plan.apply.is_empty());
+    assert!(plan.status.problem.unwrap().contains("Mars"));
 }
 
 #[test]
