@@ -23,7 +23,7 @@ use crate::destination::{self, open_copy};
 use crate::losses::{self, RecentObjects};
 use crate::report::{CopyReport, MAX_NAMED};
 use crate::transfer::{Options, Progress, Transfer};
-use crate::{checkpoint, findings, log, other_tools, remaining, snapshots};
+use crate::{checkpoint, findings, log, other_tools, remaining, snapshots, states};
 
 /// How often a running copy compares the names of all metas instead of the recent ones, and proves the whole copy.
 const FULL_PASS_INTERVAL: Duration = Duration::from_secs(3600);
@@ -48,6 +48,10 @@ pub struct Copier {
     watched: Mutex<Option<Arc<Watched>>>,
     /// What the last full pass could not recover.
     lost: Mutex<Vec<Damage>>,
+    /// When the long-term states of the copy were last checked.
+    last_states_check: Mutex<Option<Instant>>,
+    /// What that check could not recover.
+    lost_of_states: Mutex<Vec<Damage>>,
     completeness_cache: Option<PathBuf>,
     /// The snapshot before which retention has left nothing.
     deleted_before: Mutex<Option<Ts>>,
@@ -76,6 +80,8 @@ impl Copier {
             last_full_pass: Mutex::default(),
             watched: Mutex::default(),
             lost: Mutex::default(),
+            last_states_check: Mutex::default(),
+            lost_of_states: Mutex::default(),
             completeness_cache: None,
             deleted_before: Mutex::default(),
         }
@@ -216,7 +222,19 @@ impl Copier {
 
     async fn copy_snapshots(&self) -> Result<Vec<Damage>, Failure> {
         self.begin().await?;
-        snapshots::copy_all(&self.transfer).await
+        let mut damage = snapshots::copy_all(&self.transfer).await?;
+
+        // Taken, so that a check follows a pass that fails or is dropped.
+        let last = self.last_states_check.lock().take();
+        let mut checked = last.filter(|at| at.elapsed() < FULL_PASS_INTERVAL);
+        let pass = Box::pin(states::copy_all(&self.transfer, checked.is_none())).await?;
+        if let Some(lost) = pass.lost {
+            *self.lost_of_states.lock() = lost;
+            checked = Some(Instant::now());
+        }
+        *self.last_states_check.lock() = checked;
+        damage.extend(pass.damage);
+        Ok(damage)
     }
 
     /// Schedules a full pass if something was lost. The earlier objects are checked after `current` was listed, so that no loss falls
@@ -302,6 +320,7 @@ impl Copier {
             );
         }
         let mut lost = self.lost.lock().clone();
+        lost.extend(self.lost_of_states.lock().clone());
         lost.extend(
             facts
                 .damaged_snapshots

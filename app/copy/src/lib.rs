@@ -4,6 +4,7 @@
 //! Copier::run
 //! ├─ destination   the copy belongs to this archive; head, key rings and claim
 //! ├─ snapshots     files, then their entry in the catalog, then their list
+//! ├─ states        the same for long-term states, with their entry in the index last
 //! ├─ log           log files, then their meta
 //! ├─ losses        copies again what the copy has lost, or records the gap
 //! └─ checkpoint    proves the new part of the copy as a restore would, then writes a checkpoint under a new name
@@ -24,6 +25,7 @@ mod remaining;
 pub mod repair;
 mod report;
 mod snapshots;
+mod states;
 mod transfer;
 
 pub use copier::{Copier, Schedule};

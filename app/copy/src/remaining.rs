@@ -3,15 +3,16 @@
 use pitr_format::object_name::{REFERRING_SNAPSHOTS_DIR, ROOT_DIR, SNAPSHOTS_DIR};
 use pitr_foundation::listing::Listing;
 use pitr_storage::{SharedStorage, StorageError};
+use pitr_timeline::states::STATES_DIR;
 
-/// The size of the log and the snapshots of `source`, as far as `copy` lacks them. Objects that the copy's own retention has deleted
+/// The size of the log, snapshots and states of `source`, as far as `copy` lacks them. Objects that the copy's own retention has deleted
 /// are counted, although they are not copied again.
 pub(crate) async fn bytes(
     source: &SharedStorage,
     copy: &SharedStorage,
 ) -> Result<u64, StorageError> {
     let mut missing = 0;
-    for prefix in [SNAPSHOTS_DIR, REFERRING_SNAPSHOTS_DIR, ROOT_DIR] {
+    for prefix in [SNAPSHOTS_DIR, REFERRING_SNAPSHOTS_DIR, STATES_DIR, ROOT_DIR] {
         let (mut wanted, mut present) = (Listing::new(source, prefix), Listing::new(copy, prefix));
         let mut copied = present.next().await?;
         while let Some(object) = wanted.next().await? {

@@ -4,10 +4,13 @@ use pitr_daemon::storage;
 use pitr_failure::Exit;
 use pitr_foundation::time;
 use pitr_foundation::time::local_now;
+use pitr_operations::retention::long_term::{LongTermPlan, StateAction};
 use pitr_operations::retention::{Keep, Retention, RetentionReport};
 use pitr_timeline::checkpoint_or;
+use pitr_timeline::states::PolicyChange;
 
-use super::args::{OutputArgs, StorageArgs, retention_point};
+use super::args::{OutputArgs, StorageArgs, or_name_at, retention_point};
+use super::keep_args::KeepArgs;
 use super::key_args::KeyArgs;
 use super::verify_restore::RoomArgs;
 use super::{Outcome, output, progress};
@@ -17,25 +20,32 @@ Examples:
   tikv-pitr log truncate --until -7d -s s3://BUCKET/prod
   tikv-pitr log truncate --until -7d --yes -s s3://BUCKET/prod
   tikv-pitr log truncate --keep-daily 14 --yes -s s3://BUCKET/prod
+  tikv-pitr log truncate --until -7d --keep-monthly 12 --keep-yearly 7 --yes -s s3://BUCKET/prod
 
 Points in time protected by `keep` are retained. `serve` truncates automatically if it has
-`--retention`.";
+`--retention`. The archive stores the policy for long-term states, and later truncations follow it
+without the flags. Without `--until` or `--keep-daily`, the log is not truncated.";
 
 /// Arguments of `log truncate`.
 #[derive(Debug, clap::Args)]
-#[group(id = "keep", required = true, args = ["until", "keep_daily"])]
+#[group(id = "keep", required = true, args = ["until", "keep_daily", "keep_weekly", "keep_monthly", "keep_yearly", "keep_timezone"])]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
     #[command(flatten)]
     storage: StorageArgs,
     /// Retain every point in time from this one on: a date and time (`2026-11-22 09:10:28`, local unless it has an offset), `20:48`,
-    /// `-10m`, Unix time, a TSO. A duration such as `-7d` counts back from the end of the log.
+    /// `-10m`, Unix time, a TSO, a name. A duration such as `-7d` counts back from the end of the log.
     #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
     until: Option<String>,
     /// Retain the newest snapshot of each of the last N days that have one, and every point in time since the oldest of them. If N is above
     /// 1, a history of less than N days is not truncated.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..))]
     keep_daily: Option<u16>,
+    #[command(flatten)]
+    policy: KeepArgs,
+    /// Confirm that `--keep-weekly`, `--keep-monthly` or `--keep-yearly` may lower the stored count, which deletes the older states.
+    #[arg(long)]
+    shorten_policy: bool,
     /// Delete the data, after verifying the snapshots that replace it. Without this flag, only print the plan.
     #[arg(short, long)]
     yes: bool,
@@ -49,17 +59,25 @@ pub struct Args {
 
 /// Runs the verb. Given again after it was ended, it goes on.
 pub async fn run(args: Args) -> Outcome {
-    let until = args.until.as_deref().map(retention_point).transpose()?;
+    let until = match args.until.as_deref() {
+        Some(text) => Some(or_name_at(retention_point(text), text, &args.storage.storage).await?),
+        None => None,
+    };
     let archive = args.keys.attach_to(&args.storage.storage)?;
     let timeline = storage::timeline(&archive, args.room.env(), args.room.temp_dir()).await?;
     // Not from now: a log that was stopped would lose one more day each night.
     let end = timeline.info().log_max.unwrap_or_else(local_now);
     let keep = match args.keep_daily {
         Some(days) => Keep::Daily(days.into()),
+        None if args.until.is_none() => Keep::Everything,
         None => Keep::Since(checkpoint_or(timeline.archive(), until.as_ref(), end)?),
     };
+    let change = PolicyChange {
+        may_shorten: args.shorten_policy,
+        ..args.policy.change()
+    };
     let bar = progress::spinner("reading metadata");
-    let planned = Retention::plan(timeline, keep).await;
+    let planned = Retention::plan_with(timeline, keep, change).await;
     bar.finish_and_clear();
     let planned = planned?;
     let report = match args.yes {
@@ -71,7 +89,10 @@ pub async fn run(args: Args) -> Outcome {
     };
     args.output
         .show(&report, || text(&report, args.output.verbose))?;
-    if !report.done && (report.log_begins.is_some() || !report.snapshots_removed.is_empty()) {
+    let has_changes = report.log_begins.is_some()
+        || !report.snapshots_removed.is_empty()
+        || (report.long_term.as_ref()).is_some_and(LongTermPlan::has_changes);
+    if !report.done && has_changes {
         output::say("nothing was deleted yet: run the command again with `--yes`");
     }
     Ok(Exit::Ok)
@@ -117,7 +138,41 @@ fn text(report: &RetentionReport, verbose: bool) -> String {
             report.files_kept
         ));
     }
+    if let Some(plan) = &report.long_term {
+        text.push_str(&long_term_text(plan, report.done));
+    }
     if let Some(note) = &report.note {
+        text.push_str(&format!("\nnote: {note}"));
+    }
+    text
+}
+
+fn long_term_text(plan: &LongTermPlan, is_done: bool) -> String {
+    let mut text = format!("\nlong-term states:    {}", plan.policy);
+    for state in &plan.states {
+        let action = match (state.action, is_done) {
+            (StateAction::Create, false) => "to create:",
+            (StateAction::Create, true) => "created:",
+            (StateAction::Retain, _) => "retained:",
+            (StateAction::Delete, false) => "to delete:",
+            (StateAction::Delete, true) => "deleted:",
+        };
+        let size = match (state.own_bytes, state.full_bytes) {
+            (Some(bytes), _) => format!("{} not shared", output::bytes(bytes)),
+            (None, Some(bytes)) => format!("about {} if it shares nothing", output::bytes(bytes)),
+            (None, None) => "size unknown".to_owned(),
+        };
+        let rules = match state.kept_by.as_slice() {
+            [] => "expired".to_owned(),
+            rules => rules.join(", "),
+        };
+        let at = &state.at.local;
+        text.push_str(&format!("\n  {action:<18} {at}  {rules} ({size})"));
+        for note in &state.notes {
+            text.push_str(&format!("\n{:21}{note}", ""));
+        }
+    }
+    for note in &plan.notes {
         text.push_str(&format!("\nnote: {note}"));
     }
     text

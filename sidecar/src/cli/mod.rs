@@ -26,6 +26,7 @@ mod help;
 mod history;
 mod interrupt;
 mod keep;
+mod keep_args;
 mod key;
 mod key_args;
 mod log_compact;

@@ -6,6 +6,7 @@
 mod head;
 mod log;
 mod snapshots;
+mod states;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -131,6 +132,7 @@ pub async fn run(request: Request, progress: Arc<Progress>) -> Result<RepairRepo
     let watch = Watch::of(&opened).await?;
     Box::pin(snapshots::repair(&repair, &opened)).await?;
     Box::pin(log::repair(&repair, &opened, fork)).await?;
+    Box::pin(states::repair(&repair, &opened, fork)).await?;
     if !is_dry_run {
         Box::pin(repair.record_result()).await?;
     }

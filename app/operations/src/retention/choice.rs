@@ -46,6 +46,7 @@ impl History {
     /// Leaves every time that `keep` retains or that is held, if it can be restored now.
     pub fn choose(&self, keep: Keep) -> Choice {
         let (mut choice, retained_from) = match keep {
+            Keep::Everything => return self.starting_at(None, None),
             Keep::Since(ts) => (self.since(ts), ts),
             Keep::Period(ts) => (self.starting_at(self.snapshot_for(ts), None), ts),
             Keep::Daily(days) => {

@@ -3,16 +3,19 @@
 //! Every moment that is retained or held can still be restored afterwards. It needs the newest snapshot before it, and the log since that
 //! snapshot; so that is where the log begins then. Older snapshots go with the older log, but for files to which newer snapshots refer
 //! ([`pitr_timeline::references`]). `choice` proves this by the metadata, and `rehearsal` by the bytes, before anything is removed.
-//! `removal` deletes it, and `full_storage` makes room where even the lock cannot be written.
+//! `removal` deletes it, and `full_storage` makes room where even the lock cannot be written. [`long_term`] first saves the points
+//! in time that outlast their log.
 
 mod choice;
 mod full_storage;
+pub mod long_term;
 pub mod period;
 pub mod pinned;
 mod rehearsal;
 mod removal;
 
 use std::collections::BTreeSet;
+use std::path::PathBuf;
 
 use pitr_archive::Archive;
 use pitr_archive::migrations::Migrations;
@@ -28,6 +31,7 @@ use pitr_timeline::holds::Hold;
 use pitr_timeline::references::References;
 use pitr_timeline::running::require_deletions;
 use pitr_timeline::snapshot_folders::{self, finished, folder_of};
+use pitr_timeline::states::PolicyChange;
 use pitr_timeline::time_gate::Limit;
 use pitr_timeline::{Timeline, holds};
 use schemars::JsonSchema;
@@ -35,6 +39,7 @@ use serde::Serialize;
 
 use self::choice::{Choice, History};
 use self::full_storage::Room;
+use self::long_term::LongTermPlan;
 
 /// What stays.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,6 +50,8 @@ pub enum Keep {
     Period(Ts),
     /// The newest snapshot of each of the last so many days that have one, and every moment since the oldest of them.
     Daily(usize),
+    /// The whole log and all its snapshots. Only long-term states expire.
+    Everything,
 }
 
 /// What goes, or went.
@@ -74,6 +81,9 @@ pub struct RetentionReport {
     pub log_bytes: u64,
     /// Why not more can go, or what a restore needs afterwards.
     pub note: Option<String>,
+    /// The long-term states, if the archive has any or a policy for them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub long_term: Option<LongTermPlan>,
 }
 
 /// A decision that can be carried out.
@@ -91,12 +101,23 @@ pub struct Retention {
     usable: Vec<(Ts, String)>,
     /// Older snapshots that are not finished go too.
     unfinished_until: Ts,
+    change: PolicyChange,
     report: RetentionReport,
 }
 
 impl Retention {
     /// Decides by the metadata, and changes nothing.
     pub async fn plan(timeline: Timeline, keep: Keep) -> Result<Self, Failure> {
+        Retention::plan_with(timeline, keep, PolicyChange::default()).await
+    }
+
+    /// The same, with a change of the policy for long-term states. [`Retention::carry_out`] stores it, and refuses a lower count that
+    /// is not confirmed.
+    pub async fn plan_with(
+        timeline: Timeline,
+        keep: Keep,
+        change: PolicyChange,
+    ) -> Result<Self, Failure> {
         if let (Keep::Daily(_), Err(reason)) = (keep, time::local_zone()) {
             let what = format!("cannot determine when a day starts on this machine: {reason}");
             return Err(Failure::new(Code::BadTime, what).effect("nothing was removed"));
@@ -152,7 +173,11 @@ impl Retention {
             .iter()
             .map(|snapshot| (snapshot.at, snapshot.folder.clone()));
         let usable = folders.collect();
-        Retention::of(timeline, keep, history, choice, usable, &assessed.listed).await
+        let mut plan =
+            Retention::of(timeline, keep, history, choice, usable, &assessed.listed).await?;
+        plan.change = change;
+        plan.report.long_term = Box::pin(plan.plan_states()).await?;
+        Ok(plan)
     }
 
     /// Finds the objects that go. `usable`: the snapshots with which a restore can begin, with their folders.
@@ -169,6 +194,7 @@ impl Retention {
         let begin = choice.log_begins.filter(|begin| Some(*begin) > start);
         let until = match begin {
             Some(begin) => begin,
+            None if keep == Keep::Everything => Ts::ZERO,
             None => interrupted_until(archive, &history).await?,
         };
         let sweep = if until.is_zero() {
@@ -222,6 +248,7 @@ impl Retention {
             log_files: truncation.logs,
             log_bytes: truncation.bytes,
             note: choice.note.clone(),
+            long_term: None,
         };
         Ok(Retention {
             first_snapshot: first_snapshot.map(|(_, folder)| folder),
@@ -233,6 +260,7 @@ impl Retention {
             sweep,
             snapshots,
             unfinished_until,
+            change: PolicyChange::default(),
             report,
         })
     }
@@ -242,16 +270,19 @@ impl Retention {
         &self.report
     }
 
-    /// Reads the snapshots that take the place of what goes, and then removes that. `gone` hears of each flush. After an interruption the
-    /// same command continues. An object that cannot be deleted is an error, which is returned after the others are gone.
+    /// Creates the long-term states that are due, reads the snapshots that take the place of what goes, and then removes that. `gone` hears
+    /// of each flush. After an interruption the same command continues. An object that cannot be deleted is an error, which is returned
+    /// after the others are gone.
     pub async fn carry_out(self, gone: impl Fn()) -> Result<RetentionReport, Failure> {
         let (uri, pinned_until) = (self.report.archive.clone(), self.choice.pinned_until);
         // Before the rehearsal, which may take hours.
         require_deletions(self.timeline.storage()).await?;
-        let rehearsed = match self.rehearse().await {
+        let long_term = Box::pin(self.create_states()).await?;
+        let mut rehearsed = match self.rehearse().await {
             Err(gone) if gone.code == Code::NoBackupMeta => return Err(truncated_meanwhile(&uri)),
             rehearsed => rehearsed?,
         };
+        rehearsed.report.long_term = long_term;
 
         let mut room = Room::default();
         let leftovers = loop {
@@ -261,7 +292,9 @@ impl Retention {
             };
             Box::pin(room.make_after(failure, &rehearsed)).await?;
         };
-        pinned::record(rehearsed.timeline.storage(), pinned_until).await;
+        if rehearsed.keep != Keep::Everything {
+            pinned::record(rehearsed.timeline.storage(), pinned_until).await;
+        }
         leftovers.into_result()?;
         Ok(RetentionReport {
             done: true,
@@ -269,13 +302,14 @@ impl Retention {
         })
     }
 
+    fn temp_dir(&self) -> PathBuf {
+        let chosen = self.timeline.temp_dir.clone();
+        chosen.unwrap_or_else(std::env::temp_dir)
+    }
+
     /// Before the lock is taken, which keeps `keep` and `base make` waiting.
     async fn rehearse(self) -> Result<Self, Failure> {
-        let temp_dir = self
-            .timeline
-            .temp_dir
-            .clone()
-            .unwrap_or_else(std::env::temp_dir);
+        let temp_dir = self.temp_dir();
         let removes_older = self.report.log_begins.is_some()
             || self
                 .report
@@ -308,8 +342,8 @@ impl Retention {
         .await
     }
 
-    /// Fails if the plan is no longer allowed: a new pin needs something that it removes, or another truncation has removed something
-    /// that it relies on. Other changes of the archive do not matter, or a standby that moves its pin would prevent every deletion.
+    /// Fails if the plan is no longer allowed: a new pin or policy needs something that it removes, or another truncation has removed
+    /// something that it relies on. Other changes of the archive do not matter, or a standby that moves its pin would prevent every deletion.
     async fn require_allowed(
         &self,
         now: &Archive,
@@ -338,7 +372,7 @@ impl Retention {
         {
             return Err(truncated_meanwhile(&now.info.uri));
         }
-        Ok(())
+        self.require_states().await
     }
 
     /// Whether a plan that had known this pin would retain more.

@@ -7,6 +7,7 @@ use pitr_format::Ts;
 use pitr_foundation::time::{self, start_of_period};
 use pitr_timeline::{Timeline, base};
 
+use super::long_term::{self, StateAction};
 use super::{Keep, Retention, pinned};
 use crate::verification::audit_pin;
 
@@ -37,6 +38,7 @@ pub async fn delete_expired(
         pinned::record(timeline.storage(), None).await;
     }
     if needed.is_none() || needed == deleted_before {
+        Box::pin(long_term::expire_without_cut(timeline.archive())).await?;
         return Ok(needed);
     }
     let report = Retention::plan(timeline, Keep::Period(start))
@@ -51,6 +53,22 @@ pub async fn delete_expired(
             restorable_from = report.restorable_from.as_ref().map(|from| &from.local),
             "data outside the retention period was deleted"
         );
+    }
+    if let Some(plan) = &report.long_term {
+        for state in &plan.states {
+            let (at, kept_by) = (&state.at.local, state.kept_by.join(", "));
+            let notes = state.notes.join("; ");
+            match state.action {
+                StateAction::Create => {
+                    tracing::info!(at, kept_by, notes, "a long-term state was created");
+                }
+                StateAction::Delete => tracing::info!(at, "a long-term state has expired"),
+                StateAction::Retain => {}
+            }
+        }
+        for note in &plan.notes {
+            tracing::info!(archive = report.archive, "{note}");
+        }
     }
     if let Some(reason) = &report.note {
         tracing::info!(

@@ -19,7 +19,7 @@ use pitr_timeline::references::{self, References};
 use pitr_timeline::running::Lock;
 use pitr_timeline::snapshot_folders::{self, finished, is_referring, list_path};
 
-use super::{Retention, going};
+use super::{Retention, going, long_term};
 
 const CONCURRENT_DELETIONS: usize = 16;
 /// Metas or files that are deleted before the lock is checked again.
@@ -33,7 +33,7 @@ pub(super) struct Leftovers(Option<Failure>);
 
 impl Leftovers {
     /// Returns the value of a step that has succeeded.
-    fn note<T>(&mut self, result: Result<T, impl Into<Failure>>) -> Option<T> {
+    pub fn note<T>(&mut self, result: Result<T, impl Into<Failure>>) -> Option<T> {
         match result {
             Ok(value) => Some(value),
             Err(error) => {
@@ -131,7 +131,12 @@ impl Removal<'_> {
         }
 
         // Another process may have adopted a snapshot again while its list was still there.
-        catalog::record(&archive, forget).await.map(drop)
+        catalog::record(&archive, forget).await?;
+
+        if plan.report.long_term.is_some() {
+            long_term::remove_expired(&archive, &mut self.lock, &mut self.leftovers).await?;
+        }
+        Ok(())
     }
 
     async fn hold_lock(&mut self) -> Result<(), Failure> {
@@ -230,20 +235,31 @@ impl Removal<'_> {
     }
 
     async fn delete_all(&mut self, paths: &[String]) -> Result<(), Failure> {
-        let storage = self.storage;
-        for batch in paths.chunks(BATCH) {
-            self.hold_lock().await?;
-            let results: Vec<_> = futures::stream::iter(batch)
-                .map(|path| delete(storage, path))
-                .buffer_unordered(CONCURRENT_DELETIONS)
-                .collect()
-                .await;
-            for result in results {
-                self.leftovers.note(result);
-            }
-        }
-        Ok(())
+        let deleted = delete_all(self.storage, &mut self.lock, &mut self.leftovers, paths);
+        deleted.await.map(drop)
     }
+}
+
+/// Returns whether all objects were deleted. Fails only if the lock is lost.
+pub(super) async fn delete_all(
+    storage: &SharedStorage,
+    lock: &mut Lock,
+    leftovers: &mut Leftovers,
+    paths: &[String],
+) -> Result<bool, Failure> {
+    let mut is_complete = true;
+    for batch in paths.chunks(BATCH) {
+        lock.hold(storage, Timestamp::now()).await?;
+        let results: Vec<_> = futures::stream::iter(batch)
+            .map(|path| delete(storage, path))
+            .buffer_unordered(CONCURRENT_DELETIONS)
+            .collect()
+            .await;
+        for result in results {
+            is_complete &= leftovers.note(result).is_some();
+        }
+    }
+    Ok(is_complete)
 }
 
 /// Deletes the head and the list of a snapshot. Nobody takes the rest for a snapshot then, nor for a damaged one.

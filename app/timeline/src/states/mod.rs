@@ -15,6 +15,7 @@ pub mod index;
 pub mod names;
 pub mod open;
 pub mod policy;
+pub mod recovery;
 pub mod report;
 pub mod store;
 #[cfg(test)]

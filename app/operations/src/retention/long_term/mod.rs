@@ -1,0 +1,320 @@
+//! The part of a truncation that creates and deletes [long-term states](pitr_timeline::states).
+//!
+//! A state is created by the truncation that would delete its log, so audits and seals have judged its time. `due` decides
+//! which ones those are, and `expiry` deletes the others afterwards.
+
+mod due;
+mod expiry;
+mod report;
+
+use std::sync::Arc;
+
+use jiff::Timestamp;
+use pitr_archive::Archive;
+use pitr_failure::{Code, Failure};
+use pitr_format::Ts;
+use pitr_foundation::time;
+use pitr_storage::SharedStorage;
+use pitr_timeline::running::Lock;
+use pitr_timeline::snapshot_folders::read_list;
+use pitr_timeline::states::recovery::{self, Unindexed};
+use pitr_timeline::states::{Index, KeepPolicy, PolicyChange, store};
+
+use self::due::{Cut, Due, with_states};
+pub(super) use self::expiry::remove_expired;
+pub use self::report::{LongTermPlan, PlannedState, StateAction};
+use super::removal::Leftovers;
+use super::{Retention, outdated_plan};
+use crate::states;
+
+/// Stores a change of the policy, and returns the policy that applies. A lower count without a confirmation is ignored with a warning.
+pub async fn store_policy(
+    storage: &SharedStorage,
+    change: &PolicyChange,
+) -> Result<KeepPolicy, Failure> {
+    let index = store::update(storage, |index| apply(change, index)).await?;
+    if change.needs_confirmation(&index.policy) {
+        tracing::warn!("{}", not_shortened(&index.policy));
+    }
+    Ok(index.policy)
+}
+
+fn apply(change: &PolicyChange, index: &mut Index) -> Result<(), Failure> {
+    let policy = change.apply(&index.policy);
+    if policy != index.policy {
+        policy.zone()?;
+        index.policy = policy;
+    }
+    Ok(())
+}
+
+fn not_shortened(policy: &KeepPolicy) -> String {
+    format!(
+        "the archive retains more long-term states than requested: {policy}. Only `log truncate` with the lower counts and \
+         `--shorten-policy` reduces them"
+    )
+}
+
+/// The time at which names expire. Neither a clock that has jumped ahead nor a damaged checkpoint advances it alone.
+fn now(archive: &Archive) -> Ts {
+    let checkpoint = archive.info.log_max.unwrap_or_default();
+    checkpoint.min(time::local_now())
+}
+
+/// Deletes the states that have expired although the log is not cut, such as one whose name was released.
+pub(super) async fn expire_without_cut(archive: &Archive) -> Result<(), Failure> {
+    let storage = archive.storage();
+    if recovery::is_unused(storage).await? {
+        return Ok(());
+    }
+    let stored = store::read(storage).await?;
+    let mut expired = stored.clone();
+    expiry::expire(&mut expired, archive);
+    if stored.generation > 0 && expired == stored {
+        return Ok(());
+    }
+    recovery::adopt(storage).await?;
+
+    let mut lock = Lock::take(storage, Timestamp::now()).await?;
+    let mut leftovers = Leftovers::default();
+    let removed = remove_expired(archive, &mut lock, &mut leftovers).await;
+    lock.release(storage).await;
+    removed?;
+    leftovers.into_result()
+}
+
+impl Retention {
+    fn cut(&self) -> Cut<'_> {
+        Cut {
+            facts: &self.history.facts,
+            until: self.sweep.truncation.until,
+            now: now(self.timeline.archive()),
+        }
+    }
+
+    /// A copy receives its states and their doubts from its source.
+    fn is_copy(&self) -> bool {
+        self.timeline.archive().catalog().copy.is_some()
+    }
+
+    fn due(&self, index: &Index) -> Result<Due, Failure> {
+        if self.is_copy() {
+            return Ok(Due::default());
+        }
+        let archive = self.timeline.archive();
+        self.cut().due(index, |state| state.is_discarded(archive))
+    }
+
+    fn mark_doubts(&self, index: &mut Index) {
+        if !self.is_copy() {
+            self.cut().mark_doubts(index);
+        }
+    }
+
+    /// Returns `None` if the archive has nothing of long-term states, and gets no policy. Changes nothing.
+    pub(super) async fn plan_states(&self) -> Result<Option<LongTermPlan>, Failure> {
+        let (archive, storage) = (self.timeline.archive(), self.timeline.storage());
+        let mut index = Index::default();
+        if !recovery::is_unused(storage).await? {
+            index = store::read(storage).await?;
+            Unindexed::find(storage, &index).await?.apply(&mut index);
+        } else if self.change.apply(&index.policy) == index.policy {
+            return Ok(None);
+        }
+        let stored = index.policy.clone();
+        apply(&self.change, &mut index)?;
+        self.mark_doubts(&mut index);
+
+        let due = self.due(&index)?;
+        let after = with_states(&index, &due.states, |state| state.is_discarded(archive));
+        let mut plan = self.describe(&index, &after, &due).await?;
+        plan.changes_policy = stored != index.policy;
+        if self.change.needs_confirmation(&stored) {
+            plan.notes.push(not_shortened(&stored));
+        }
+        for (position, state) in after.states.iter().enumerate() {
+            let snapshot = self.usable.iter().rfind(|(at, _)| *at <= state.at);
+            if let Some((_, folder)) = snapshot.filter(|_| state.folder.is_empty()) {
+                let list = read_list(storage, folder).await?;
+                let bytes = list.files.iter().map(|file| file.size).sum();
+                plan.states[position].full_bytes = Some(bytes);
+            }
+        }
+        Ok(Some(plan))
+    }
+
+    async fn describe(
+        &self,
+        before: &Index,
+        after: &Index,
+        due: &Due,
+    ) -> Result<LongTermPlan, Failure> {
+        let created: Vec<_> = (after.states.iter())
+            .filter(|state| before.state(&state.folder).is_none())
+            .map(|state| state.at)
+            .collect();
+        let mut plan = LongTermPlan::of(self.timeline.archive(), after, &created).await?;
+        plan.notes.extend(due.missed.iter().map(|period| {
+            let name = period.name();
+            format!("{name} has no state, because no time in it or in the next period is exact")
+        }));
+        Ok(plan)
+    }
+
+    /// Stores the policy, and creates the states that it requires. Returns what was done and what is about to expire.
+    pub(super) async fn create_states(&self) -> Result<Option<LongTermPlan>, Failure> {
+        let Some(planned) = &self.report.long_term else {
+            return Ok(None);
+        };
+        let storage = self.timeline.storage();
+        // First, because the adoption may raise the policy.
+        let adopted = recovery::adopt(storage).await?;
+        let index = store::update(storage, |index| {
+            if self.change.needs_confirmation(&index.policy) {
+                return Err(unconfirmed(&index.policy, storage));
+            }
+            apply(&self.change, index)?;
+            self.mark_doubts(index);
+            Ok(())
+        })
+        .await?;
+        for state in &index.states {
+            let known = adopted.state(&state.folder);
+            if known.is_some_and(|known| known.doubt != state.doubt) {
+                recovery::write_record(storage, state).await?;
+            }
+        }
+
+        let (due, temp_dir) = (self.due(&index)?, self.temp_dir());
+        for new in &due.states {
+            let creating = states::create(&self.timeline, new, &temp_dir, Arc::default());
+            Box::pin(creating).await.map_err(|failure| {
+                failure.effect(format!(
+                    "the long-term state of {} was not created, so nothing was removed",
+                    time::line(new.at)
+                ))
+            })?;
+        }
+
+        let after = store::read(storage).await?;
+        let mut done = self.describe(&index, &after, &due).await?;
+        done.changes_policy = planned.changes_policy;
+        Ok(Some(done))
+    }
+
+    /// Fails if the current policy needs a state of the log that is about to be deleted.
+    pub(super) async fn require_states(&self) -> Result<(), Failure> {
+        if self.is_copy() || self.sweep.truncation.until <= self.history.facts.log_start {
+            return Ok(());
+        }
+        let index = store::read(self.timeline.storage()).await?;
+        let Some(new) = self.due(&index)?.states.into_iter().next() else {
+            return Ok(());
+        };
+        let what = format!(
+            "the policy or the long-term states changed after the deletion was planned, and a state of {} is needed first",
+            time::line(new.at)
+        );
+        Err(outdated_plan(
+            Code::TruncationRunning,
+            &what,
+            &self.report.archive,
+        ))
+    }
+}
+
+fn unconfirmed(stored: &KeepPolicy, storage: &SharedStorage) -> Failure {
+    let what = format!("the archive retains more long-term states than requested: {stored}");
+    Failure::new(Code::BadArguments, what)
+        .at(storage.uri())
+        .effect("nothing was removed")
+        .action("omit the lower count, or add `--shorten-policy` to delete the older states")
+}
+
+#[cfg(test)]
+mod tests {
+    use pitr_format::snapshot_meta::SnapshotMeta;
+    use pitr_timeline::snapshot_folders::{of_whole, publish};
+    use pitr_timeline::states::State;
+
+    use super::*;
+    use crate::fixture::{self, open};
+    use crate::retention::Keep;
+
+    fn ts(date: &str) -> Ts {
+        let at: Timestamp = format!("2020-{date}T12:00:00Z").parse().unwrap();
+        Ts::compose(at.as_millisecond().try_into().unwrap(), 0)
+    }
+
+    /// An archive from January to April, with an empty snapshot in each month.
+    async fn log() -> SharedStorage {
+        let storage = fixture::log(ts("01-10"), true, Default::default()).await;
+        fixture::set_checkpoint(&storage, ts("04-20")).await;
+        // Without a log, only the times of snapshots are exact.
+        for date in ["01-30", "02-28", "03-30", "04-10"] {
+            let meta = SnapshotMeta {
+                cluster_id: 7,
+                cluster_version: "8.5.4".to_owned(),
+                ts: ts(date),
+                files: Vec::new(),
+            };
+            let folder = of_whole(meta.ts);
+            let published = publish(&storage, &folder, &meta, "test", None);
+            published.await.unwrap();
+        }
+        storage
+    }
+
+    fn monthly(count: u32, may_shorten: bool) -> PolicyChange {
+        PolicyChange {
+            monthly: Some(count),
+            may_shorten,
+            ..PolicyChange::default()
+        }
+    }
+
+    async fn plan(storage: &SharedStorage, keep: Keep, change: PolicyChange) -> Retention {
+        let planned = Retention::plan_with(open(storage).await, keep, change);
+        Box::pin(planned).await.unwrap()
+    }
+
+    async fn labels(storage: &SharedStorage) -> Vec<String> {
+        let index = store::read(storage).await.unwrap();
+        let last = |state: &State| state.periods.last().unwrap().label.clone();
+        index.states.iter().map(last).collect()
+    }
+
+    #[tokio::test]
+    async fn states_are_created_before_the_cut_and_only_a_confirmation_deletes_them() {
+        let storage = log().await;
+        let planned = plan(&storage, Keep::Since(ts("04-11")), monthly(2, false)).await;
+        assert_eq!(recovery::is_unused(&storage).await, Ok(true));
+        Box::pin(planned.carry_out(|| ())).await.unwrap();
+        assert_eq!(labels(&storage).await, ["2020-02", "2020-03"]);
+        let february = store::read(&storage).await.unwrap().states.remove(0);
+
+        let policy = store_policy(&storage, &monthly(1, false)).await.unwrap();
+        assert_eq!(policy.monthly, 2);
+        let planned = plan(&storage, Keep::Everything, monthly(1, false)).await;
+        let refused = Box::pin(planned.carry_out(|| ())).await.unwrap_err();
+        assert_eq!(refused.code, Code::BadArguments);
+
+        let planned = plan(&storage, Keep::Everything, monthly(1, true)).await;
+        Box::pin(planned.carry_out(|| ())).await.unwrap();
+        assert_eq!(labels(&storage).await, ["2020-03"]);
+        assert!(storage.list(&february.folder).await.unwrap().is_empty());
+        assert!(store::read(&storage).await.unwrap().retired.is_empty());
+    }
+
+    #[tokio::test]
+    async fn a_policy_that_is_stored_after_the_plan_prevents_the_cut() {
+        let storage = log().await;
+        let planned = plan(&storage, Keep::Since(ts("04-11")), PolicyChange::default()).await;
+        assert_eq!(planned.report().long_term, None);
+        store_policy(&storage, &monthly(2, false)).await.unwrap();
+
+        let refused = Box::pin(planned.carry_out(|| ())).await.unwrap_err();
+        assert_eq!(refused.code, Code::TruncationRunning);
+        assert!(open(&storage).await.info().truncate_safepoint.is_zero());
+    }
+}

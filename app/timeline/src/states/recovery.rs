@@ -1,0 +1,343 @@
+//! Restores entries of the index from the records in the folders of the states, and from the index of another copy.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+
+use pitr_archive::stored::StoredObject;
+use pitr_failure::{Code, Failure};
+use pitr_format::Ts;
+use pitr_storage::{SharedStorage, if_exists};
+
+use super::{Index, Name, STATE_RECORD, STATES_DIR, State, Unit, folder_of, open, store};
+use crate::snapshot_folders::list_path;
+
+/// Returns whether the archive has neither an index nor any object of a state. It takes one request.
+pub async fn is_unused(storage: &SharedStorage) -> Result<bool, Failure> {
+    let first = if_exists(storage.list_after(STATES_DIR, "", 1).await)?;
+    Ok(first.unwrap_or_default().is_empty())
+}
+
+/// Lists the objects of all states and of the index, with their sizes.
+pub async fn sizes(storage: &SharedStorage) -> Result<HashMap<String, u64>, Failure> {
+    let listed = if_exists(storage.list(STATES_DIR).await)?.unwrap_or_default();
+    Ok(listed
+        .into_iter()
+        .map(|object| (object.path, object.size))
+        .collect())
+}
+
+/// Returns the files that a state needs, including shared ones; `None` if its list is missing or damaged.
+pub async fn files(
+    storage: &SharedStorage,
+    state: &State,
+) -> Result<Option<Vec<StoredObject>>, Failure> {
+    let list = match open::list(storage, state).await {
+        Err(failure) if failure.code == Code::ArchiveDamaged => return Ok(None),
+        list => list?,
+    };
+    let stored = |file| StoredObject::of_snapshot_file(&state.folder, file);
+    Ok(Some(list.meta.files.iter().map(stored).collect()))
+}
+
+/// Returns the path of the record in a folder.
+pub fn record_path(folder: &str) -> String {
+    format!("{folder}{STATE_RECORD}")
+}
+
+/// Reads the record in a folder; `None` if it is missing or damaged.
+pub async fn read_record(storage: &SharedStorage, folder: &str) -> Result<Option<State>, Failure> {
+    let path = record_path(folder);
+    let Some(bytes) = if_exists(storage.get(&path).await)? else {
+        return Ok(None);
+    };
+    Ok(store::decode::<State>(&path, &bytes)?.filter(|state| state.folder == folder))
+}
+
+/// Writes or replaces the record of a state.
+pub async fn write_record(storage: &SharedStorage, state: &State) -> Result<(), Failure> {
+    let path = record_path(&state.folder);
+    Ok(storage.put(&path, store::encode(state).into()).await?)
+}
+
+/// The differences between an index and the folders in the storage.
+#[derive(Debug, Default)]
+pub struct Unindexed {
+    /// The states that have a record, but no entry.
+    pub states: Vec<State>,
+    /// The unknown folders that only hold files of states, with their sizes.
+    shared: BTreeMap<String, u64>,
+    /// The folders of states without a record.
+    unrecorded: Vec<String>,
+}
+
+impl Unindexed {
+    /// Lists all folders. `index` must have been read before, so that a state that is being deleted is not taken for a lost one.
+    pub async fn find(storage: &SharedStorage, index: &Index) -> Result<Self, Failure> {
+        let sizes = sizes(storage).await?;
+        let has_record = |folder: &str| sizes.contains_key(&record_path(folder));
+        let mut unknown = BTreeMap::<String, u64>::new();
+        for (path, size) in &sizes {
+            // A record alone was written again after its state was deleted.
+            if let Some(folder) = folder_of(path)
+                && index.state(folder).is_none()
+                && !index.retired.contains_key(folder)
+                && !path.ends_with(STATE_RECORD)
+            {
+                *unknown.entry(folder.to_owned()).or_default() += size;
+            }
+        }
+
+        let mut found = Unindexed::default();
+        for folder in unknown.keys() {
+            if has_record(folder) {
+                found.states.extend(read_record(storage, folder).await?);
+            }
+        }
+        for state in &index.states {
+            if !has_record(&state.folder) {
+                found.unrecorded.push(state.folder.clone());
+            }
+        }
+
+        // A folder with a list may be a state whose record is lost, so it is never retired.
+        unknown.retain(|folder, _| {
+            !index.unfinished.contains_key(folder)
+                && !has_record(folder)
+                && !sizes.contains_key(&list_path(folder))
+        });
+        if unknown.is_empty() {
+            return Ok(found);
+        }
+        for state in index.states.iter().chain(&found.states) {
+            for file in files(storage, state).await?.unwrap_or_default() {
+                let entry = folder_of(&file.path).and_then(|folder| unknown.remove_entry(folder));
+                found.shared.extend(entry);
+            }
+        }
+        Ok(found)
+    }
+
+    /// Adds the entries. If the policy would expire one of these states, it was lost with them, and is raised to retain all periods.
+    pub fn apply(&self, index: &mut Index) {
+        let mut adopted = BTreeSet::new();
+        for state in &self.states {
+            if index.state(&state.folder).is_none() && !index.retired.contains_key(&state.folder) {
+                insert(index, state.clone());
+                adopted.insert(state.folder.as_str());
+            }
+        }
+        for (folder, bytes) in &self.shared {
+            retire_shared(index, folder, *bytes);
+        }
+
+        let reasons = index.reasons(Ts::MAX, |_| false);
+        let would_expire = index.states.iter().zip(reasons).any(|(state, reasons)| {
+            adopted.contains(state.folder.as_str())
+                && !state.periods.is_empty()
+                && reasons.is_empty()
+        });
+        if would_expire {
+            let [weeks, months, years] = Unit::ALL.map(|unit| count_periods(index, unit));
+            let policy = &mut index.policy;
+            policy.weekly = policy.weekly.max(weeks);
+            policy.monthly = policy.monthly.max(months);
+            policy.yearly = policy.yearly.max(years);
+        }
+    }
+}
+
+fn count_periods(index: &Index, unit: Unit) -> u32 {
+    let periods = index.states.iter().flat_map(|state| &state.periods);
+    let labels: BTreeSet<_> = periods
+        .filter(|period| period.unit == unit)
+        .map(|period| &period.label)
+        .collect();
+    u32::try_from(labels.len()).unwrap_or(u32::MAX)
+}
+
+/// Adds the entry of a state whose files exist.
+pub fn insert(index: &mut Index, state: State) {
+    index.unfinished.remove(&state.folder);
+    index.retired.remove(&state.folder);
+    let position = index.states.partition_point(|other| other.at <= state.at);
+    index.states.insert(position, state);
+}
+
+/// Enters a folder that only holds files of other states, unless the index knows it.
+pub fn retire_shared(index: &mut Index, folder: &str, bytes: u64) {
+    if index.state(folder).is_none() && !index.unfinished.contains_key(folder) {
+        index.retired.entry(folder.to_owned()).or_insert(bytes);
+    }
+}
+
+/// Adds the states that the index has lost, and writes the records that are missing. Returns the index.
+pub async fn adopt(storage: &SharedStorage) -> Result<Index, Failure> {
+    let found = Unindexed::find(storage, &store::read(storage).await?).await?;
+    let index = store::update(storage, |index| {
+        found.apply(index);
+        Ok(())
+    })
+    .await?;
+    if !found.states.is_empty() {
+        tracing::warn!(
+            states = found.states.len(),
+            policy = %index.policy,
+            "long-term states were missing from their index, and were added again: check the policy"
+        );
+    }
+
+    for folder in &found.unrecorded {
+        // A full storage must not prevent a truncation.
+        if let Some(state) = index.state(folder)
+            && let Err(failure) = write_record(storage, state).await
+        {
+            let reason = failure.one_line();
+            tracing::warn!(reason, "cannot write the record of a long-term state");
+        }
+    }
+    Ok(index)
+}
+
+/// Builds the successor of a damaged index from the previous generation and the records. The caller stores it.
+pub async fn rebuild(storage: &SharedStorage) -> Result<Index, Failure> {
+    let damaged = store::newest_generation(storage).await?;
+    let mut index = Index::default();
+    for path in store::paths(damaged.saturating_sub(1)) {
+        if let Some(bytes) = if_exists(storage.get(&path).await)?
+            && let Some(previous) = store::decode::<Index>(&path, &bytes)?
+        {
+            index = previous;
+        }
+    }
+    index.generation = damaged + 1;
+
+    for state in index.states.clone() {
+        if let Some(record) = read_record(storage, &state.folder).await? {
+            merge(&mut index, &record, Ts::ZERO);
+        } else if storage.head(&list_path(&state.folder)).await?.is_none() {
+            // The damaged generation has retired it.
+            index.retire(&state.folder);
+        }
+    }
+    Unindexed::find(storage, &index).await?.apply(&mut index);
+    Ok(index)
+}
+
+/// Adds the periods, the doubt, and the names that are valid at `now`, of another entry for one of the states. Nothing is removed: a
+/// state of another time that has one of the names keeps it as `NAME.<tso>`.
+pub fn merge(index: &mut Index, other: &State, now: Ts) {
+    let Some(own) = index.state_mut(&other.folder) else {
+        return;
+    };
+    for period in &other.periods {
+        let name = period.name();
+        if own.periods.iter().all(|known| known.name() != name) {
+            own.periods.push(period.clone());
+        }
+    }
+    if own.doubt.is_none() {
+        own.doubt.clone_from(&other.doubt);
+    }
+
+    let is_valid = |name: &&Name| name.expires.is_none_or(|expires| now.get() < expires);
+    let names: Vec<_> = other.names.iter().filter(is_valid).collect();
+    for name in &names {
+        match own.names.iter().position(|known| known.name == name.name) {
+            Some(position) => {
+                let known = &mut own.names[position];
+                known.expires = known.expires.zip(name.expires).map(|(a, b)| a.max(b));
+            }
+            None => own.names.push(Name::clone(name)),
+        }
+    }
+    for state in index.states.iter_mut().filter(|state| state.at != other.at) {
+        for known in &mut state.names {
+            if names.iter().any(|name| name.name == known.name) {
+                known.name = format!("{}.{}", known.name, state.at);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use jiff::tz::TimeZone;
+    use uuid::Uuid;
+
+    use super::*;
+    use crate::fixture;
+    use crate::states::{Period, new_folder};
+
+    /// Stores the folders of the first months of 1970, without an index.
+    async fn put_months(storage: &SharedStorage, count: usize) -> Vec<State> {
+        let first = Period::containing(Unit::Month, Ts::ZERO, &TimeZone::UTC);
+        let months = std::iter::successors(first, |month| month.next(&TimeZone::UTC));
+        let mut states = Vec::new();
+        for month in months.take(count) {
+            let state = State {
+                at: month.last_second(),
+                folder: new_folder(month.last_second(), Uuid::nil()),
+                periods: vec![month],
+                ..State::default()
+            };
+            let list = list_path(&state.folder);
+            storage.put(&list, "list".into()).await.unwrap();
+            write_record(storage, &state).await.unwrap();
+            states.push(state);
+        }
+        states
+    }
+
+    #[tokio::test]
+    async fn a_shorter_policy_in_a_new_index_does_not_expire_the_states_of_a_lost_one() {
+        let storage = fixture::storage();
+        assert_eq!(is_unused(&storage).await, Ok(true));
+        let states = put_months(&storage, 3).await;
+        assert_eq!(is_unused(&storage).await, Ok(false));
+        let shorten = |index: &mut Index| {
+            index.policy.monthly = 1;
+            Ok(())
+        };
+        store::update(&storage, shorten).await.unwrap();
+
+        let index = adopt(&storage).await.unwrap();
+        assert_eq!((&index.states, index.policy.monthly), (&states, 3));
+        assert_eq!(adopt(&storage).await, Ok(index));
+    }
+
+    #[tokio::test]
+    async fn a_damaged_index_is_rebuilt_from_the_records() {
+        let storage = fixture::storage();
+        let states = put_months(&storage, 2).await;
+        let damaged = adopt(&storage).await.unwrap().generation;
+        for path in store::paths(damaged) {
+            storage.put(&path, "x".into()).await.unwrap();
+        }
+
+        let index = rebuild(&storage).await.unwrap();
+        assert_eq!((index.generation, index.states), (damaged + 1, states));
+    }
+
+    #[test]
+    fn a_name_that_has_moved_still_retains_its_former_state() {
+        let state = |at: u64, names: &[&str]| State {
+            at: Ts::new(at),
+            folder: at.to_string(),
+            names: names
+                .iter()
+                .map(|name| Name {
+                    name: (*name).to_owned(),
+                    expires: None,
+                })
+                .collect(),
+            ..State::default()
+        };
+        let mut index = Index {
+            states: vec![state(1, &["audit"]), state(2, &[])],
+            ..Index::default()
+        };
+        for _ in 0..2 {
+            merge(&mut index, &state(2, &["audit"]), Ts::ZERO);
+            assert_eq!(index.states, [state(1, &["audit.1"]), state(2, &["audit"])]);
+        }
+    }
+}
