@@ -47,7 +47,7 @@ impl<H: Host> Job<H> for StateVerifications {
         let damage = host
             .execute(Load::Data, async move |workspace| {
                 let timeline = workspace.timeline(storage).await?;
-                states::verify(&timeline, &workspace.temp_dir, time::local_now()).await
+                states::verify_due(&timeline, &workspace.temp_dir, time::local_now()).await
             })
             .await?;
         // Damage is a result, not a failure of the job: the index records it until it is repaired.
