@@ -64,6 +64,7 @@ class Reading(WithWorkplace):
             refusal = it.failure(2, *command, "--at", tso(day(3, 10)))
             for part in "PITR1501", february, monthly(3), str(last_second(2)), str(last_second(3)):
                 self.assertIn(part, refusal)
+        self.assertIn("no log of the changes", it.failure(2, "diff", "--since", monthly(1), "--until", february))
         self.assertIn("audit", it.failure(2, "scan", "--at", "unknown"))
 
     def test_a_state_of_a_volume_warns_that_the_contents_of_its_files_may_be_gone(self) -> None:
