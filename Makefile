@@ -87,6 +87,7 @@ soak: build
 	PITR_SIM_SEEDS=$${PITR_SIM_SEEDS:-2000} $(TESTS) test --only tests/sim --time-factor 20
 	PITR_LIFECYCLE_SEEDS=$${PITR_LIFECYCLE_SEEDS:-0..100000} cargo test --locked --release -p pitr-lifecycle --test sequences -- seeds_hold --nocapture
 	first=$$(date +%s); PITR_LIFECYCLE_YEARS=$${PITR_LIFECYCLE_YEARS:-$$first..$$((first + 20))} cargo test --locked --release -p pitr-lifecycle --test sequences -- whole_years --nocapture
+	PITR_LIFECYCLE_STATES=$${PITR_LIFECYCLE_STATES:-0..20} cargo test --locked --release -p pitr-lifecycle --test sequences -- random_seven_years --nocapture
 	scripts/interop build pd minio rsync
 	PITR_ROUNDS=$${PITR_ROUNDS:-20} $(TESTS) interop --peer pd --time-factor 20
 	PITR_INSTALL=1 $(TESTS) interop --only Install

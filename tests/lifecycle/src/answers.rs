@@ -68,7 +68,7 @@ impl Answer {
         self.warns_of(UNLOGGED_WARNING)
     }
 
-    fn quality(&self) -> Quality {
+    pub fn quality(&self) -> Quality {
         if self.is_inexact {
             Quality::Inexact
         } else if self.warns_of_unlogged_change() || self.warns_of(UNPROVEN_WARNING) {

@@ -90,6 +90,7 @@ impl World {
             Command::MakeBase(Time::End) | Command::DeriveJob => cannot_derive(latest),
             Command::MakeBase(_) => cannot_derive(at),
             Command::Keep(name, _) => quality(at) == Quality::Refused || self.has_pin_object(name),
+            Command::KeepOnly(..) => quality(at) > Quality::Exact,
             Command::Release(name) => !self.has_pin_object(name),
             Command::TruncateUntil(_) => at > self.checkpoint,
             Command::VerifyData | Command::VerifyJob => {
@@ -257,6 +258,13 @@ impl World {
                     self.model.holds.remove(&name);
                     holds::release(&catalog::open(&storage).await?, &name).await?;
                 }
+                Command::KeepOnly(name, time) => {
+                    *promised_from = Some(Ts::ZERO);
+                    let at = self.resolve(time);
+                    self.keep_only(name, at).await?;
+                }
+                Command::ReleaseState(name) => self.release_state(name).await?,
+                Command::KeepMonthly => self.keep_monthly().await?,
                 Command::VerifyData => {
                     let checked =
                         data::check_with_key(storage, None, env, &self.temp_dir(), |_| ()).await?;
@@ -344,6 +352,7 @@ impl World {
         self.target.may_refuse = true;
         self.tikv.lose_count();
         let from = self.model.holds.values().copied().fold(time, Ts::min);
+        self.model.states.before_truncation(&self.model.oracle);
         self.model.oracle.expire_before(from);
         from
     }
@@ -397,6 +406,7 @@ impl World {
         let planned = Retention::plan(self.timeline(self.shared()).await?, keep).await?;
         let from = match keep {
             Keep::Since(ts) | Keep::Period(ts) => ts,
+            Keep::Everything => Ts::ZERO,
             Keep::Daily(days) => {
                 self.model.oracle.expire_within_days();
                 self.model

@@ -97,8 +97,42 @@ impl Sequence {
         if has_volume {
             add_volume(rng, &mut steps);
         }
+        // None of the recorded seeds is among these.
+        if seed % 23 == 7 && seed < INDEX_SEEDS {
+            steps.extend(long_term_episode(rng, has_second_copy));
+        }
         Sequence { setup, steps }
     }
+}
+
+/// A named state and the end of a month outlast their log, and the name is released.
+fn long_term_episode(rng: &mut StdRng, has_second_copy: bool) -> Vec<Step> {
+    let (flush, snapshot) = (Step::Flush, Step::Snapshot);
+    let (keep, truncate) = (
+        Command::KeepOnly(0, time(rng)),
+        Command::TruncateUntil(Time::End),
+    );
+    let mut steps = vec![snapshot, Step::Write(rng.random()), flush];
+    if rng.random() {
+        steps.push(Step::Interrupt(keep, rng.random_range(0..20)));
+    }
+    steps.extend([keep, Command::KeepMonthly].map(Step::Run));
+
+    steps.extend([Step::Write(rng.random()), Step::Days(35)]);
+    steps.extend([Step::Write(rng.random()), flush, snapshot, flush]);
+    if rng.random() {
+        steps.push(Step::Interrupt(truncate, rng.random_range(0..40)));
+    }
+    steps.extend([Step::Run(truncate), Step::ReadStates]);
+    if has_second_copy {
+        steps.push(Step::CopyArchive(CopyPass::Whole));
+    }
+
+    let count = rng.random_range(0..4);
+    steps.extend(trouble(rng, count));
+    steps.extend([Step::ReadStates, Step::Run(Command::ReleaseState(0))]);
+    steps.extend([snapshot, flush, Step::Run(truncate), Step::ReadStates]);
+    steps
 }
 
 /// An accident at any place, with a stall in which the archive changes. It is searched for at once, and after all other steps.

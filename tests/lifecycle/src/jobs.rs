@@ -71,8 +71,13 @@ impl ModelHost {
 
 impl World {
     pub(crate) fn host(&self) -> ModelHost {
+        self.host_of(self.storage.clone())
+    }
+
+    /// The same with a wrapper around the storage.
+    pub(crate) fn host_of(&self, storage: SharedStorage) -> ModelHost {
         ModelHost {
-            archive: self.shared(),
+            archive: self.keys.open(storage),
             keys: self.keys.clone(),
             ranges: [ranges::everything()],
             now: Ts::compose(self.now_ms, 0),

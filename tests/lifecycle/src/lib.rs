@@ -9,6 +9,7 @@
 
 mod answers;
 mod blindness;
+mod calendar;
 mod cluster;
 mod commands;
 mod copy;
@@ -20,6 +21,7 @@ mod faults;
 mod generate;
 mod jobs;
 mod live_audit;
+mod long_term;
 pub mod map_target;
 mod model;
 mod oracle;
@@ -27,6 +29,7 @@ mod process;
 mod readers;
 mod rollback;
 mod second_copy;
+pub mod seven_years;
 mod snapshot;
 mod source;
 mod standby;
@@ -80,6 +83,8 @@ pub enum Invariant {
     JobsConverge,
     /// The catalog has every loss that no object shows: lost history and a blind detector at once, and a hidden commit after the next snapshot.
     LossesAreRecorded,
+    /// After retention, the archive and its copy have exactly the long-term states that the calendar, the policy and the names require.
+    StatesFollowCalendar,
 }
 
 /// An invariant that does not hold.
@@ -123,6 +128,8 @@ pub enum Bug {
     DamagedClaimIsFatal,
     /// No snapshot is compared with the log.
     NoAudit,
+    /// A restart of `serve` drops the monthly states.
+    RestartForgetsPolicy,
 }
 
 /// Runs a sequence, and then checks that the archive recovers from all that happened to it. After a violation, the archive and its copy

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use pitr_format::Ts;
 
+use crate::long_term::PromisedStates;
 use crate::oracle::Oracle;
 use crate::volume::Volume;
 
@@ -18,6 +19,7 @@ pub struct Model {
     /// The holds whose `keep` has succeeded, and whose release has not begun.
     pub holds: BTreeMap<String, Ts>,
     pub(crate) oracle: Oracle,
+    pub(crate) states: PromisedStates,
     pub(crate) volume: Volume,
 }
 

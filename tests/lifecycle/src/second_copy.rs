@@ -222,7 +222,7 @@ impl World {
         )
     }
 
-    fn copy_options(&self) -> Options {
+    pub(crate) fn copy_options(&self) -> Options {
         Options {
             env: self.process.env(),
             temp_dir: self.temp_dir(),

@@ -74,6 +74,12 @@ pub enum Command {
     Keep(u8, Time),
     /// `release`.
     Release(u8),
+    /// `keep --only`, with the number of the name.
+    KeepOnly(u8, Time),
+    /// `release` of such a name.
+    ReleaseState(u8),
+    /// `--keep-monthly 12` is stored, so later truncations create long-term states.
+    KeepMonthly,
     /// `verify data`.
     VerifyData,
     /// What the coordinator does in the background: it updates the catalog and the index of the metas.
@@ -357,6 +363,8 @@ pub enum Step {
     Gaps,
     /// A reader.
     Read(Reader, Time),
+    /// A restore of every long-term state.
+    ReadStates,
     /// A restore while listings lack the objects of the last steps.
     ReadWithLag(Time),
     /// `restore point` into the target, which may hold an interrupted restore.

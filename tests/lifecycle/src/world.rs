@@ -128,7 +128,7 @@ impl World {
         World::starting_at(START_MS, setup, bug)
     }
 
-    fn starting_at(start_ms: u64, setup: Setup, bug: Option<Bug>) -> Self {
+    pub(crate) fn starting_at(start_ms: u64, setup: Setup, bug: Option<Bug>) -> Self {
         let runtime = Builder::new_current_thread()
             .enable_time()
             .start_paused(true)
@@ -402,6 +402,7 @@ impl World {
             Step::ReadVolume(query) => return Box::pin(self.read_volume(query)).await.map(drop),
             Step::Gaps => return self.check_gaps().await,
             Step::Read(reader, time) => return self.check_reader(reader, time).await,
+            Step::ReadStates => return Box::pin(self.check_states()).await,
             Step::ReadWithLag(time) => return Box::pin(self.check_reader_with_lag(time)).await,
             Step::Restore(request) => return Box::pin(self.restore_target(request, None)).await,
             Step::InterruptRestore(request, reads) => {

@@ -8,6 +8,7 @@ mod losses;
 mod seals;
 mod second_copies;
 mod sequences;
+mod seven_years;
 mod sorted_parts;
 mod standbys;
 mod take_overs;

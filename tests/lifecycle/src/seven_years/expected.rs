@@ -1,0 +1,109 @@
+//! Which long-term states an archive must have. It asks the product nothing.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use pitr_format::Ts;
+
+use crate::calendar::Month;
+
+/// Why a state exists.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Labels {
+    pub months: BTreeSet<Month>,
+    pub years: BTreeSet<u16>,
+    /// With the expiry of each.
+    pub names: BTreeMap<String, Option<Ts>>,
+}
+
+/// The policy and the states of an archive or of its copy.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Expected {
+    pub monthly: u32,
+    pub yearly: u32,
+    pub states: BTreeMap<Ts, Labels>,
+}
+
+impl Expected {
+    /// Applies the flags of `serve`, which never lower a count.
+    pub fn raise(&mut self, monthly: u32, yearly: u32) {
+        self.monthly = self.monthly.max(monthly);
+        self.yearly = self.yearly.max(yearly);
+    }
+
+    /// Adds the states of a month whose log is deleted, and of the year that ends with it. The times strictly between the two of a pair
+    /// in `inexact` are not exact.
+    pub fn add_month(&mut self, month: Month, inexact: &[(Ts, Ts)]) {
+        let last = month.last_second();
+        let surrounding = inexact.iter().find(|(from, to)| *from < last && last < *to);
+        let candidates = surrounding.map_or([last, last], |&(from, to)| [from, to]);
+        let nearest = |start: Ts, end: Ts| {
+            let within = candidates
+                .into_iter()
+                .filter(|at| (start..end).contains(at));
+            within.min_by_key(|at| (at.get().abs_diff(last.get()), *at))
+        };
+
+        if let Some(at) = nearest(month.start(), month.next().end()) {
+            self.states.entry(at).or_default().months.insert(month);
+        }
+        let january = |year: u16| Month::new(year, 1).start();
+        if month.number == 12
+            && let Some(at) = nearest(january(month.year), january(month.year + 2))
+        {
+            self.states.entry(at).or_default().years.insert(month.year);
+        }
+    }
+
+    /// A pass of the second copy, which removes nothing.
+    pub fn copy_from(&mut self, source: &Expected) {
+        self.raise(source.monthly, source.yearly);
+        for (at, labels) in &source.states {
+            let own = self.states.entry(*at).or_default();
+            own.months.extend(&labels.months);
+            own.years.extend(&labels.years);
+            own.names.extend(labels.names.clone());
+        }
+    }
+
+    /// A repair brings back the periods that a longer policy retains again, but no released name.
+    pub fn repair_from(&mut self, copy: &Expected) {
+        let mut merged = self.clone();
+        for (at, labels) in &copy.states {
+            merged.states.entry(*at).or_insert_with(|| Labels {
+                names: BTreeMap::new(),
+                ..labels.clone()
+            });
+        }
+        for (_, at) in merged.names() {
+            self.states.insert(at, merged.states[&at].clone());
+        }
+    }
+
+    /// Removes the names that have expired by `now`, and the states that nothing retains.
+    pub fn expire(&mut self, now: Ts) {
+        for labels in self.states.values_mut() {
+            let names = &mut labels.names;
+            names.retain(|_, expires| expires.is_none_or(|expires| now < expires));
+        }
+        let retained: BTreeSet<_> = self.names().into_iter().map(|(_, at)| at).collect();
+        self.states.retain(|at, _| retained.contains(at));
+    }
+
+    /// The names of the retained periods and those that users have given, each with its time.
+    pub fn names(&self) -> Vec<(String, Ts)> {
+        let (mut months, mut years, mut names) = (BTreeMap::new(), BTreeMap::new(), Vec::new());
+        for (&at, labels) in &self.states {
+            months.extend(labels.months.iter().map(|month| (*month, at)));
+            years.extend(labels.years.iter().map(|year| (*year, at)));
+            names.extend(labels.names.keys().map(|name| (name.clone(), at)));
+        }
+
+        for (month, at) in months.into_iter().rev().take(self.monthly as usize) {
+            names.push((format!("monthly-{}-{:02}", month.year, month.number), at));
+        }
+        for (year, at) in years.into_iter().rev().take(self.yearly as usize) {
+            names.push((format!("yearly-{year}"), at));
+        }
+        names
+    }
+}
