@@ -9,6 +9,7 @@
 //! | [`preflight`] | the requirements of a log |
 //! | [`snapshot`] | takes a snapshot of a cluster, makes one of an archive, exports one |
 //! | [`verification`] | `verify data`, `verify restore` and `verify live` |
+//! | [`states`] | creates, names and verifies long-term states |
 //! | [`retention`] | `log truncate` |
 //! | [`log`] | starts, pauses, resumes and stops the log of a task |
 //! | [`status`] | a cluster on one page, `check` and `diagnose` |
@@ -22,6 +23,7 @@ pub mod past;
 pub mod preflight;
 pub mod retention;
 pub mod snapshot;
+pub mod states;
 pub mod status;
 pub mod verification;
 pub mod volumes;

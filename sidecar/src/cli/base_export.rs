@@ -11,7 +11,7 @@ use pitr_operations::snapshot::snapshot_export::{
 };
 use pitr_timeline::checkpoint_or;
 
-use super::args::{OutputArgs, StorageArgs, optional_point};
+use super::args::{OutputArgs, StorageArgs, point_in};
 use super::key_args::{KeyArgs, SnapshotKeyArgs};
 use super::verify_restore::RoomArgs;
 use super::{Outcome, output, progress};
@@ -29,7 +29,7 @@ command again.";
 #[command(after_help = EXAMPLES)]
 pub struct Args {
     /// Export the newest snapshot at or before this point in time: a date and time (`2026-11-22 09:10:28`, local unless it has an offset),
-    /// `20:48`, `-10m`, Unix time, a TSO. Default: the newest snapshot.
+    /// `20:48`, `-10m`, Unix time, a TSO. The name or the TSO of a long-term state exports that state. Default: the newest snapshot.
     #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
     at: Option<String>,
     #[command(flatten)]
@@ -52,9 +52,10 @@ pub struct Args {
 
 /// Runs the verb. Given again after it was ended, it goes on.
 pub async fn run(args: Args) -> Outcome {
-    let point = optional_point(args.at.as_deref())?;
     let url = args.keys.attach_to(&args.storage.storage)?;
-    let archive = Archive::open(url.open_existing()?, args.room.env()).await?;
+    let storage = url.open_existing()?;
+    let point = point_in(&storage, args.at.as_deref()).await?;
+    let archive = Archive::open(storage, args.room.env()).await?;
     let at = match &point {
         Some(point) => Some(checkpoint_or(&archive, Some(point), time::local_now())?),
         None => None,

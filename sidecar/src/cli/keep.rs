@@ -1,24 +1,37 @@
-//! `keep` and `release`: hold a moment of an archive against `log truncate`, and let go of it.
+//! `keep` and `release`: protect a point in time from `log truncate`, with a pin or as a long-term state, and end that protection.
+
+use std::sync::Arc;
 
 use pitr_archive::{Archive, Env};
-use pitr_failure::Exit;
+use pitr_daemon::storage;
+use pitr_failure::{Code, Exit, Failure, advice, command};
 use pitr_format::Ts;
+use pitr_foundation::time;
+use pitr_operations::states::{self, NewState};
+use pitr_restore_worker::Progress;
+use pitr_storage::SharedStorage;
 use pitr_timeline::holds::{self, Hold};
+use pitr_timeline::states::report::CONTENTS_NOTICE;
+use pitr_timeline::states::{Name, StateReport, StatesReport, store};
 use pitr_timeline::{Timeline, When, resolve};
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::Outcome;
-use super::args::{OutputArgs, StorageArgs, optional_point};
+use super::args::{OutputArgs, StorageArgs, optional_end, point_in};
+use super::key_args::KeyArgs;
+use super::verify_restore::RoomArgs;
+use super::{Outcome, output, progress};
 
 const EXAMPLES: &str = "\
 Examples:
   tikv-pitr keep before-upgrade -s s3://BUCKET/prod
   tikv-pitr keep audit --at -3d -s s3://BUCKET/prod
+  tikv-pitr keep closing --only --expires 2040-01-01 -s s3://BUCKET/prod
   tikv-pitr keep -s s3://BUCKET/prod
 
 A pin protects its point in time, and all later ones, from `log truncate` and from the retention
-period of `serve`.";
+period of `serve`. With `--only`, just that point in time is retained, as a long-term state that
+needs no log. `--at NAME` selects either in other commands.";
 
 /// Arguments of `keep`.
 #[derive(Debug, clap::Args)]
@@ -26,10 +39,10 @@ period of `serve`.";
 pub struct Args {
     #[command(flatten)]
     storage: StorageArgs,
-    /// Name of the pin to create. Without a name, all pins are listed.
+    /// Name of the pin or the long-term state to create. Without a name, all are listed.
     name: Option<String>,
     /// Earliest point in time that must remain restorable: a date and time (`2026-11-22 09:10:28`, local unless it has an offset), `20:48`,
-    /// `-10m`, Unix time, a TSO or `latest`. Default: `latest`.
+    /// `-10m`, Unix time, a TSO, a name or `latest`. Default: `latest`.
     #[arg(
         long,
         value_name = "TIME",
@@ -37,6 +50,16 @@ pub struct Args {
         requires = "name"
     )]
     at: Option<String>,
+    /// Retain only this point in time, as a long-term state, and not the log after it. The state is created now.
+    #[arg(long, requires = "name")]
+    only: bool,
+    /// Date from which the name no longer retains the state. Default: never.
+    #[arg(long, value_name = "DATE", requires = "only")]
+    expires: Option<String>,
+    #[command(flatten)]
+    keys: KeyArgs,
+    #[command(flatten)]
+    room: RoomArgs,
     #[command(flatten)]
     output: OutputArgs,
 }
@@ -53,56 +76,199 @@ Nothing is deleted until the next truncation.";
 pub struct ReleaseArgs {
     #[command(flatten)]
     storage: StorageArgs,
-    /// Name of the pin to remove.
+    /// Name of the pin or the long-term state.
     name: String,
     #[command(flatten)]
     output: OutputArgs,
 }
 
-/// The pins of an archive.
+/// The pins and the long-term states of an archive.
 #[derive(Debug, Serialize, JsonSchema)]
 pub(super) struct Report {
     /// All current pins, earliest first.
     held: Vec<Hold>,
+    /// The long-term states; absent if there is neither a state nor a policy.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    long_term: Option<StatesReport>,
+}
+
+impl Report {
+    fn text(&self) -> String {
+        with_states(list(&self.held), self.long_term.as_ref())
+    }
 }
 
 /// Runs `keep`.
 pub async fn run(args: Args) -> Outcome {
+    match &args.name {
+        Some(name) if args.only => Box::pin(keep_state(&args, name)).await,
+        Some(name) => pin(&args, name).await,
+        None => {
+            let storage = args.storage.storage.open_existing()?;
+            show(&storage, args.output, Report::text).await
+        }
+    }
+}
+
+async fn pin(args: &Args, name: &str) -> Outcome {
     let storage = args.storage.storage.open_existing()?;
     let archive = Archive::open(storage, Env::default()).await?;
-    if let Some(name) = &args.name {
-        let at = optional_point(args.at.as_deref())?;
-        let inventory = Timeline::of(archive.clone())
-            .await?
-            .inventory(Some(Ts::MAX))
-            .await?;
-        let at = resolve(&archive, &inventory.facts, &When::given(at))?;
-        let pin = holds::keep(&archive, name, at).await?;
-        return show(archive.storage(), args.output, |_| line(&pin)).await;
+    let at = time_of(&Timeline::of(archive.clone()).await?, args).await?;
+
+    let index = store::read(archive.storage()).await?;
+    let mut names = index.states.iter().flat_map(|state| &state.names);
+    let mut periods = index.states.iter().flat_map(|state| &state.periods);
+    if names.any(|it| it.name == name) || periods.any(|it| it.name() == name) {
+        let what = format!("{name} is already the name of a long-term state");
+        return Err(Failure::new(Code::ObjectExists, what)
+            .at(&archive.info.uri)
+            .effect("no pin was created")
+            .action("choose another name"));
     }
-    show(archive.storage(), args.output, list).await
+
+    let pin = holds::keep(&archive, name, at).await?;
+    show(archive.storage(), args.output, |_| line(&pin)).await
+}
+
+async fn keep_state(args: &Args, name: &str) -> Outcome {
+    let expires = expiry(args.expires.as_deref(), time::local_now())?;
+    let url = args.keys.attach_to(&args.storage.storage)?;
+    let temp_dir = args.room.temp_dir();
+    let timeline = storage::timeline(&url, args.room.env(), temp_dir.clone()).await?;
+    let new = NewState {
+        at: time_of(&timeline, args).await?,
+        periods: Vec::new(),
+        name: Some(Name {
+            name: name.to_owned(),
+            expires: expires.map(Ts::get),
+        }),
+    };
+
+    let shown = Arc::new(Progress::default());
+    let creating = states::create(&timeline, &new, &temp_dir, shown.clone());
+    let state = progress::restoring(creating, &shown).await?;
+    if state.has_volumes {
+        args.output.warn(&[CONTENTS_NOTICE.to_owned()]);
+    }
+    if let Some(problem) = StateReport::of(timeline.archive(), &state, Vec::new()).problem {
+        let warning = format!("the state may not be restorable or exact: {problem}");
+        args.output.warn(&[warning]);
+    }
+
+    let until = expires.map_or("it is released".to_owned(), |at| time::show(at).local);
+    let text = format!(
+        "{name} retains only {}, until {until}\nsize: {}, of which {} is in files of its own",
+        time::line(state.at),
+        output::bytes(state.bytes),
+        output::bytes(state.new_bytes)
+    );
+    show(timeline.storage(), args.output, |_| text).await
+}
+
+async fn time_of(timeline: &Timeline, args: &Args) -> Result<Ts, Failure> {
+    let at = point_in(timeline.storage(), args.at.as_deref()).await?;
+    let inventory = timeline.inventory(Some(Ts::MAX)).await?;
+    resolve(timeline.archive(), &inventory.facts, &When::given(at))
+}
+
+fn expiry(text: Option<&str>, now: Ts) -> Result<Option<Ts>, Failure> {
+    let Some(point) = optional_end(text)? else {
+        return Ok(None);
+    };
+    match point.resolve(now, None) {
+        Ok(at) if at > now => Ok(Some(at)),
+        _ => Err(Failure::new(Code::BadTime, "`--expires` is not in the future")
+            .effect("nothing was changed")
+            .action("specify a later date, or omit the flag to retain the state until it is released")),
+    }
 }
 
 /// Runs `release`.
 pub async fn release(args: ReleaseArgs) -> Outcome {
     let archive = Archive::open(args.storage.storage.open_existing()?, Env::default()).await?;
-    holds::release(&archive, &args.name).await?;
-    let text = |remaining: &[Hold]| format!("released {}\n{}", args.name, list(remaining));
+    // A pin comes first, as in `--at`.
+    match holds::release(&archive, &args.name).await {
+        Err(failure) if failure.code == Code::ObjectNotFound => {
+            if !states::release(&archive, &args.name).await? {
+                return Err(failure.action(advice![
+                    "no user has given a long-term state that name either; ",
+                    command!["keep", Archive],
+                    " lists both. The states of weeks, months and years expire by the policy"
+                ]));
+            }
+        }
+        released => released?,
+    }
+    let text = |remaining: &Report| format!("released {}\n{}", args.name, remaining.text());
     show(archive.storage(), args.output, text).await
 }
 
 async fn show(
-    storage: &pitr_storage::SharedStorage,
+    storage: &SharedStorage,
     output: OutputArgs,
-    text: impl FnOnce(&[Hold]) -> String,
+    text: impl FnOnce(&Report) -> String,
 ) -> Outcome {
     // With the catalog as it is now.
     let archive = Archive::open(storage.clone(), Env::default()).await?;
     let report = Report {
         held: holds::list(&archive).await?,
+        long_term: long_term(&archive).await?,
     };
-    output.show(&report, || text(&report.held))?;
+    output.show(&report, || text(&report))?;
     Ok(Exit::Ok)
+}
+
+/// Reads the long-term states for a report; `None` if there is nothing to show.
+pub(super) async fn long_term(archive: &Archive) -> Result<Option<StatesReport>, Failure> {
+    let index = store::read(archive.storage()).await?;
+    let report = StatesReport::of(archive, &index, time::local_now());
+    Ok((!report.is_empty()).then_some(report))
+}
+
+/// Appends the table of the long-term states to a text.
+pub(super) fn with_states(text: String, report: Option<&StatesReport>) -> String {
+    let Some(report) = report else {
+        return text;
+    };
+    let row = |time: &str, tso: &str, size: &str, own: &str, kept_by: &str| {
+        format!("{time:29}  {tso:18}  {size:>10}  {own:>10}  {kept_by}")
+    };
+    let (count, bytes) = (report.states.len(), output::bytes(report.stored_bytes));
+    let mut lines = vec![
+        text,
+        String::new(),
+        format!(
+            "long-term states: {count}, {bytes}; policy: {}",
+            report.policy
+        ),
+    ];
+    if count > 0 {
+        lines.push(row("TIME", "TSO", "SIZE", "ADDED", "KEPT BY"));
+    }
+
+    for state in &report.states {
+        let kept_by = if state.kept_by.is_empty() {
+            "nothing; the next truncation deletes it".to_owned()
+        } else {
+            state.kept_by.join(", ")
+        };
+        lines.push(row(
+            &state.at.local,
+            &state.at.tso.to_string(),
+            &output::bytes(state.bytes),
+            &output::bytes(state.new_bytes),
+            &kept_by,
+        ));
+        lines.extend(state.problem.iter().map(|it| format!("  problem: {it}")));
+        lines.extend(state.notes.iter().map(|it| format!("  {it}")));
+    }
+    lines.extend(
+        report
+            .contents_notice
+            .iter()
+            .map(|it| format!("note: {it}")),
+    );
+    lines.join("\n")
 }
 
 fn line(pin: &Hold) -> String {
@@ -117,4 +283,20 @@ fn list(pins: &[Hold]) -> String {
         return "the archive has no pins".to_owned();
     }
     pins.iter().map(line).collect::<Vec<_>>().join("\n")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_name_can_only_expire_in_the_future() {
+        let now = Ts::new(470_630_700_887_572_485);
+        assert_eq!(expiry(None, now), Ok(None));
+        let later = expiry(Some("2040-01-01T00:00:00Z"), now);
+        assert_eq!(later, Ok(Some(Ts::compose(2_208_988_800_000, 0))));
+        for text in ["2020-01-01T00:00:00Z", "-1h", "latest"] {
+            assert_eq!(expiry(Some(text), now).unwrap_err().code, Code::BadTime);
+        }
+    }
 }

@@ -166,9 +166,9 @@ enum Verb {
     Gaps(gaps::Args),
     /// Estimate the monthly cost and the restore time.
     Estimate(estimate::Args),
-    /// Protect a point in time from deletion, or list such pins.
+    /// Protect a point in time from deletion, or list the protected ones.
     Keep(keep::Args),
-    /// Remove a pin that `keep` created.
+    /// Remove a pin or a name that `keep` created.
     Release(keep::ReleaseArgs),
     /// List and rotate the master keys of an encrypted archive.
     #[command(subcommand)]

@@ -7,17 +7,19 @@ use pitr_failure::Exit;
 use pitr_foundation::time;
 use pitr_timeline::base::{Snapshot, SnapshotState};
 use pitr_timeline::doubts;
+use pitr_timeline::states::StatesReport;
 use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::args::{OutputArgs, StorageArgs};
-use super::{Outcome, output};
+use super::{Outcome, keep, output};
 
 const EXAMPLES: &str = "\
 Examples:
   tikv-pitr snapshot list -s s3://BUCKET/prod
 
-This checks that all files exist. `verify data` reads their contents.";
+This checks that all files of the snapshots exist, and shows the last result for long-term states.
+`verify data` reads the contents of both.";
 
 /// Arguments of `snapshot list`.
 #[derive(Debug, clap::Args)]
@@ -36,6 +38,9 @@ pub(super) struct Report {
     archive: String,
     /// Oldest first.
     snapshots: Vec<Entry>,
+    /// The long-term states; absent if there is neither a state nor a policy.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    long_term: Option<StatesReport>,
 }
 
 /// One snapshot.
@@ -84,14 +89,17 @@ pub async fn run(args: Args) -> Outcome {
     let archive = &args.storage.storage;
     let timeline = storage::timeline(archive, Env::default(), std::env::temp_dir()).await?;
     let inventory = timeline.inventory(None).await?;
+    let long_term = keep::long_term(timeline.archive()).await?;
     let snapshots = inventory.snapshots.iter();
     let report = Report {
         archive: timeline.info().uri.clone(),
         snapshots: snapshots
             .map(|snapshot| Entry::of(snapshot, &inventory.facts, timeline.archive()))
             .collect(),
+        long_term,
     };
-    args.output.show(&report, || table(&report))?;
+    let text = || keep::with_states(table(&report), report.long_term.as_ref());
+    args.output.show(&report, text)?;
     Ok(Exit::Ok)
 }
 

@@ -52,6 +52,9 @@ pub(super) struct Report<'a> {
     bytes: u64,
     /// Snapshots in the archive. Their damage is also listed in `problems`.
     snapshots: &'a [SnapshotCheck],
+    /// Long-term states in the archive. A damaged file is listed once in `problems`, and affects every state that shares it.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    long_term: Vec<SnapshotCheck>,
     /// Damage; the exit code is 20 if there is any.
     problems: Vec<Problem>,
     /// Log files that no meta refers to. This is not an error.
@@ -107,6 +110,7 @@ fn draw(bar: &ProgressBar, stage: Stage) {
     let (message, done, total) = match stage {
         Stage::Log(done, total) => ("log", done, total),
         Stage::Snapshots(done, total) => ("snapshots", done, total),
+        Stage::LongTerm(done, total) => ("long-term states", done, total),
         Stage::Metadata => ("metadata", 0, 0),
     };
     if bar.message() != message {
@@ -127,6 +131,7 @@ fn report(checked: &DataCheck) -> Report<'_> {
         records: found.records,
         bytes: found.bytes,
         snapshots: &checked.snapshots,
+        long_term: checked.long_term.clone(),
         problems: found.problems.iter().map(Problem::from).collect(),
         unreferenced: &found.unreferenced,
         warnings: &found.warnings,
@@ -154,6 +159,16 @@ fn text(checked: &DataCheck, verbose: bool) -> String {
             at, files, values, ..
         } = snapshot;
         format!("snapshot: {at}, {values} values in {files} files")
+    }));
+    lines.extend(report.long_term.iter().map(|state| {
+        let SnapshotCheck {
+            at, files, values, ..
+        } = state;
+        if state.is_whole {
+            format!("long-term state: {at}, {values} values in {files} files")
+        } else {
+            format!("long-term state: {at}, damaged")
+        }
     }));
     let problems = report.problems.iter();
     lines.extend(problems.map(|problem| format!("damaged: {}: {}", problem.object, problem.what)));

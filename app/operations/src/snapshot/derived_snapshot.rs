@@ -15,7 +15,7 @@
 //! A reference names the folder that has the file, and never another reference: a reader needs one list, and the snapshots between can go.
 
 pub mod growth;
-mod new_files;
+pub(crate) mod new_files;
 mod publish;
 mod unchanged;
 
@@ -276,7 +276,7 @@ fn describe(
 }
 
 /// Later restores take the snapshot for a full copy of the cluster, so whatever the log lacks would never be missed again.
-fn refuse_unproven(plan: &CheckedState) -> Result<(), Failure> {
+pub(crate) fn refuse_unproven(plan: &CheckedState) -> Result<(), Failure> {
     if plan.is_exact() && plan.log.as_ref().is_some_and(|log| !log.changes_only) {
         return Ok(());
     }

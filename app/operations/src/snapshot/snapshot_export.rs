@@ -24,6 +24,7 @@ use pitr_failure::{Code, Failure, NextCommand, advice, command};
 use pitr_format::cipher::DataKey;
 use pitr_format::object_name::{BACKUP_LOCK, snapshot_file};
 use pitr_format::sha256::Sha256;
+use pitr_format::snapshot_meta::SnapshotMeta;
 use pitr_format::{Ts, lock};
 use pitr_foundation::storage::{if_exists, is_inside};
 use pitr_foundation::time;
@@ -33,6 +34,8 @@ use pitr_storage::{Payload, Segment, SharedStorage, StorageErrorKind};
 use pitr_timeline::meanwhile::Watch;
 use pitr_timeline::snapshot_folders::{self, folder_of, read_list};
 use pitr_timeline::snapshot_head::Head;
+use pitr_timeline::states::report::CONTENTS_NOTICE;
+use pitr_timeline::states::{STATES_DIR, State, open, store};
 use pitr_timeline::{base, doubts};
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -62,11 +65,19 @@ pub enum ExportEncryption {
 #[derive(Clone)]
 struct Conversion(Vec<DataKey>);
 
+/// The snapshot or the long-term state that is exported.
+struct Source {
+    folder: String,
+    meta: SnapshotMeta,
+    key_id: Option<String>,
+    head: Option<Head>,
+}
+
 /// What to export.
 pub struct Export {
     /// The archive with the snapshot.
     pub archive: Archive,
-    /// The newest snapshot up to this moment is taken; the newest one if `None`.
+    /// The long-term state of exactly this time is taken, or else the newest snapshot up to it; the newest snapshot if `None`.
     pub at: Option<Ts>,
     /// The copy.
     pub to: SharedStorage,
@@ -116,10 +127,15 @@ impl Export {
 
     async fn run_unwatched(&self, copied: &Copied) -> Result<ExportedSnapshot, Failure> {
         let began = Instant::now();
-        let folder = self.choose().await?;
-        self.refuse_inexact(&folder).await?;
-        // A list that was cut short would give a copy that looks complete.
-        let (_, key_id) = base::open_list(&self.archive, &folder).await?;
+        let Source {
+            folder,
+            mut meta,
+            key_id,
+            head,
+        } = match self.long_term_state().await? {
+            Some(state) => self.open_state(state).await?,
+            None => self.open_snapshot().await?,
+        };
         let key = match (&self.encryption, &key_id) {
             (ExportEncryption::Key(key), _) => Some(key),
             (ExportEncryption::Unspecified, Some(_)) => {
@@ -135,9 +151,7 @@ impl Export {
                 .0
                 .push(base::key_in(self.archive.storage(), &folder, key_id).await?);
         }
-        let mut meta = read_list(self.archive.storage(), &folder).await?;
-        let known = Head::of_archive(&self.archive, &folder).await?;
-        let mut head = known.unwrap_or_else(|| Head::new(meta.cluster_id, meta.ts, &[]));
+        let mut head = head.unwrap_or_else(|| Head::new(meta.cluster_id, meta.ts, &[]));
         // The copy stands alone.
         (head.made_from, head.key_id) = (None, key.map(DataKey::id));
         self.begin(&head).await?;
@@ -182,6 +196,73 @@ impl Export {
         })
     }
 
+    async fn open_snapshot(&self) -> Result<Source, Failure> {
+        let folder = self.choose().await?;
+        self.refuse_inexact(&folder).await?;
+        // A list that was cut short would give a copy that looks complete.
+        let (_, key_id) = base::open_list(&self.archive, &folder).await?;
+        Ok(Source {
+            meta: read_list(self.archive.storage(), &folder).await?,
+            head: Head::of_archive(&self.archive, &folder).await?,
+            key_id,
+            folder,
+        })
+    }
+
+    /// The long-term state of exactly the requested time, preferably a sound one.
+    async fn long_term_state(&self) -> Result<Option<State>, Failure> {
+        let Some(at) = self.at else {
+            return Ok(None);
+        };
+        let mut states = store::read(self.archive.storage()).await?.states;
+        states.retain(|state| state.at == at && !state.is_discarded(&self.archive));
+        Ok(states.into_iter().max_by_key(State::is_sound))
+    }
+
+    async fn open_state(&self, state: State) -> Result<Source, Failure> {
+        if let Some(doubt) = &state.doubt {
+            return Err(self.inexact(state.at, doubt));
+        }
+        // While the log has this time, its verdict is newer than the state.
+        if state.at >= self.archive.info.log_min() {
+            let mut query = Query::all(&self.archive);
+            query.time = Some(state.at);
+            let facts = Inventory::load(&self.archive, &query).await?.facts;
+            let verdict = facts.at(state.at);
+            let mut findings = verdict.findings.iter();
+            if let Some((_, gap)) = findings.find(|(grade, _)| *grade == Grade::Inexact) {
+                return Err(self.inexact(state.at, &doubts::describe(gap)));
+            }
+        }
+        if state.has_volumes {
+            tracing::warn!("{CONTENTS_NOTICE}");
+        }
+
+        let list = open::list(self.archive.storage(), &state).await?;
+        let head = open::head(self.archive.storage(), &state)?;
+        Ok(Source {
+            folder: state.folder,
+            meta: list.meta,
+            key_id: list.key_id,
+            head: Some(head),
+        })
+    }
+
+    fn inexact(&self, at: Ts, why: &str) -> Failure {
+        let time = time::line(at);
+        let what =
+            format!("the snapshot of {time} may differ from the cluster at that time: {why}");
+        Failure::new(Code::LogNotProven, what)
+            .at(&self.archive.info.uri)
+            .effect("nothing was written")
+            .action(advice![
+                "choose another snapshot from ",
+                command!["snapshot list", Archive],
+                ", or take one with ",
+                NextCommand::snapshot_create()
+            ])
+    }
+
     /// The copy has no catalog, so its restores could not report a defect.
     async fn refuse_inexact(&self, folder: &str) -> Result<(), Failure> {
         let mut query = Query::all(&self.archive);
@@ -200,24 +281,12 @@ impl Export {
         let Some(gap) = verdict.gaps().next() else {
             return Ok(());
         };
-        let what = format!(
-            "the snapshot of {} may differ from the cluster at that time: {}",
-            time::line(snapshot.at),
-            doubts::describe(gap)
-        );
+        let refusal = self.inexact(snapshot.at, &doubts::describe(gap));
         if verdict.grade == Grade::Unproven {
-            tracing::warn!("{what}");
+            tracing::warn!("{}", refusal.what);
             return Ok(());
         }
-        Err(Failure::new(Code::LogNotProven, what)
-            .at(&self.archive.info.uri)
-            .effect("nothing was written")
-            .action(advice![
-                "choose another snapshot from ",
-                command!["snapshot list", Archive],
-                ", or take one with ",
-                NextCommand::snapshot_create()
-            ]))
+        Err(refusal)
     }
 
     /// The folder of the snapshot.
@@ -240,7 +309,8 @@ impl Export {
                     "take one with ",
                     NextCommand::snapshot_create(),
                     ", or create one from the log with ",
-                    command!["snapshot create", "--from-archive", Archive]
+                    command!["snapshot create", "--from-archive", Archive],
+                    ". To export a long-term state, specify its name or its TSO"
                 ])
         })
     }
@@ -398,7 +468,7 @@ fn name_in_copy(folder: &str, path: &str) -> String {
     }
     match folder_of(path) {
         Some((at, other)) => format!("{at}/{}", path.strip_prefix(&other[..]).unwrap_or(path)),
-        None => path.to_owned(),
+        None => path.strip_prefix(STATES_DIR).unwrap_or(path).to_owned(),
     }
 }
 
@@ -412,6 +482,7 @@ mod tests {
         for (path, name) in [
             ("tikv-pitr/bases/9/run/a_write.sst", "run/a_write.sst"),
             ("tikv-pitr/bases/7/run/a_write.sst", "7/run/a_write.sst"),
+            ("tikv-pitr/states/3-f/run/a.sst", "3-f/run/a.sst"),
             ("bases/5/1/2_3_default.sst", "5/1/2_3_default.sst"),
         ] {
             assert_eq!(name_in_copy(folder, path), name);

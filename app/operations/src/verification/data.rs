@@ -13,13 +13,16 @@ use pitr_format::catalog::{CATALOG_DIR, DamagedObject, MAX_DAMAGED_OBJECTS};
 use pitr_format::cipher::DataKey;
 use pitr_format::object_name::{BACKUP_META, CHECKPOINT_DIR, MetaName, START_PROBE};
 use pitr_foundation::storage::if_exists;
+use pitr_foundation::time;
 use pitr_restore_worker::RestoreOptions;
 use pitr_storage::SharedStorage;
 use pitr_timeline::assessment::{self, Assessment, Content};
 use pitr_timeline::meanwhile::Watch;
 use pitr_timeline::repair::{close_filled_gaps, repair};
+use pitr_timeline::states::store::{self, INDEX_DIR};
 use pitr_timeline::{Timeline, base, latest};
 
+use super::long_term::{self, StateFindings};
 use super::snapshots::{self, Findings, SnapshotCheck};
 
 /// What a check is reading.
@@ -29,6 +32,8 @@ pub enum Stage {
     Log(u64, u64),
     /// The same for the files of snapshots.
     Snapshots(u64, u64),
+    /// The same for the files of long-term states.
+    LongTerm(u64, u64),
     /// The metadata, for gaps.
     Metadata,
 }
@@ -37,10 +42,12 @@ pub enum Stage {
 pub struct DataCheck {
     /// The storage, without credentials.
     pub storage: String,
-    /// Of the log. Its problems include those of snapshots.
+    /// Of the log. Its problems include those of snapshots and long-term states.
     pub found: VerifyReport,
     /// The snapshots.
     pub snapshots: Vec<SnapshotCheck>,
+    /// The long-term states.
+    pub long_term: Vec<SnapshotCheck>,
     /// Whether every change is there; `None` without a checkpoint, which says up to when.
     pub assessment: Option<Assessment>,
     /// Why the end of the log is unknown.
@@ -113,6 +120,7 @@ pub async fn check_with_key(
         storage: storage.uri(),
         found: VerifyReport::default(),
         snapshots: Vec::new(),
+        long_term: Vec::new(),
         assessment: None,
         lost_checkpoint: None,
     };
@@ -188,6 +196,20 @@ pub async fn check_with_key(
         .collect();
     let is_log_sound = checked.found.is_sound();
     checked.found.problems.extend(of_snapshots);
+    let of_states = |done, total| progress(Stage::LongTerm(done, total));
+    let states = match store::read(&storage).await {
+        Err(failure) if failure.code == Code::ArchiveDamaged => {
+            let damage = Damage::new(INDEX_DIR, failure.what);
+            checked.found.problems.push(damage);
+            StateFindings::default()
+        }
+        index => {
+            let states = index?.states;
+            Box::pin(long_term::check(&timeline, &states, temp_dir, &of_states)).await?
+        }
+    };
+    checked.long_term = states.states();
+    checked.found.problems.extend(states.damage());
     if let Err(damage) = checked.judge() {
         // What a truncation removed meanwhile is neither reported nor recorded as damage.
         let failure = watch.explain(damage).await;
@@ -201,6 +223,13 @@ pub async fn check_with_key(
         .warnings
         .extend(repair(timeline.archive()).await?);
     timeline.record_damage(|_| true, damage).await;
+    // Verifying needs no write access.
+    if let Err(failure) = Box::pin(states.record(&timeline, time::local_now())).await {
+        tracing::info!(
+            reason = failure.one_line(),
+            "the result for the long-term states is not recorded in the archive"
+        );
+    }
     if let Some(until) = log_until {
         let damaged = checked
             .snapshots
@@ -216,7 +245,7 @@ pub async fn check_with_key(
         )
         .err();
     }
-    checked.unless(wrong_summary)
+    checked.unless(wrong_summary.or(states.wrong_summary))
 }
 
 /// Proves a log whose objects have all just been read, and leaves the result for `status`.

@@ -15,6 +15,7 @@ pub mod data;
 pub mod difference;
 pub mod differing_keys;
 mod live_cluster;
+pub(crate) mod long_term;
 mod partition_checks;
 pub(crate) mod replayed_state;
 mod scratch_restore;

@@ -5,14 +5,15 @@ use std::path::Path;
 
 use bytes::Bytes;
 use futures::StreamExt;
-use pitr_archive::Damage;
 use pitr_archive::fetch::FetchError;
 use pitr_archive::inventory::Inventory;
 use pitr_archive::stored::{Discard, StoredObject};
+use pitr_archive::{Archive, Damage};
 use pitr_failure::restore::restore_failure;
 use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
 use pitr_format::catalog::DamagedObject;
+use pitr_format::object_name::snapshot_file;
 use pitr_foundation::time;
 use pitr_proto::backup::File;
 use pitr_restore_worker::base::Base;
@@ -31,7 +32,7 @@ const SUMMARIZED_AT_ONCE: usize = 4;
 const WRONG_SUMMARY: &str = "the summary of a snapshot differs from its files";
 
 /// Gets the bytes that were checked so far, and their total.
-type Progress<'a> = &'a (dyn Fn(u64, u64) + Sync);
+pub(crate) type Progress<'a> = &'a (dyn Fn(u64, u64) + Sync);
 
 /// What a check of every byte of a snapshot found.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
@@ -49,7 +50,7 @@ pub struct SnapshotCheck {
 }
 
 impl SnapshotCheck {
-    fn of(at: Ts, checked: &BaseCheck) -> Self {
+    pub(super) fn of(at: Ts, checked: &BaseCheck) -> Self {
         SnapshotCheck {
             at: time::show(at),
             files: checked.files,
@@ -155,13 +156,7 @@ pub(crate) async fn check_one(
     let mut damage = Vec::new();
     if listed.is_locked() && archive.storage().keys().is_none() {
         for file in &listed.files {
-            match StoredObject::of_snapshot_file(folder, file)
-                .read(archive.storage().as_ref(), env, &mut Discard)
-                .await
-            {
-                Err(FetchError::Damage(found)) => damage.push(found),
-                read => read?,
-            }
+            damage.extend(compare_sha256(archive, folder, file).await?);
         }
     } else {
         drop(listed);
@@ -180,6 +175,21 @@ pub(crate) async fn check_one(
     Ok(damage.into_iter().next())
 }
 
+async fn compare_sha256(
+    archive: &Archive,
+    folder: &str,
+    file: &File,
+) -> Result<Option<Damage>, Failure> {
+    match StoredObject::of_snapshot_file(folder, file)
+        .read(archive.storage().as_ref(), archive.env(), &mut Discard)
+        .await
+    {
+        Ok(()) => Ok(None),
+        Err(FetchError::Damage(found)) => Ok(Some(found)),
+        Err(error) => Err(error.into()),
+    }
+}
+
 /// Damage in snapshots as the catalog records it.
 pub(super) fn damaged_objects(damage: &[Damage]) -> impl Iterator<Item = DamagedObject> {
     damage.iter().map(|damage| DamagedObject {
@@ -190,19 +200,19 @@ pub(super) fn damaged_objects(damage: &[Damage]) -> impl Iterator<Item = Damaged
 }
 
 /// The files that were checked.
-struct FilesRead<'a> {
+pub(super) struct FilesRead<'a> {
     /// What is wrong with each, by path and SHA-256.
     results: HashMap<(String, Bytes), Option<Damage>>,
     /// The summary of the intact ones. A snapshot without a stored summary may share its files with one that has it.
-    recomputed: KnownFiles,
-    wrong_summary: Option<Failure>,
+    pub recomputed: KnownFiles,
+    pub wrong_summary: Option<Failure>,
     bytes: u64,
     total_bytes: u64,
     progress: Progress<'a>,
 }
 
 impl<'a> FilesRead<'a> {
-    fn new(total_bytes: u64, progress: Progress<'a>) -> Self {
+    pub fn new(total_bytes: u64, progress: Progress<'a>) -> Self {
         FilesRead {
             results: HashMap::new(),
             recomputed: summary::empty(),
@@ -214,15 +224,14 @@ impl<'a> FilesRead<'a> {
     }
 
     /// Checks a snapshot, without reading these files again.
-    async fn check(
+    pub async fn check(
         &mut self,
         mut base: Base,
         options: &RestoreOptions,
     ) -> Result<BaseCheck, Failure> {
-        let id = |base: &Base, file: &File| (base.path_of(file), file.sha256.clone());
         let files = std::mem::take(&mut base.files);
         let mut unread = files.clone();
-        unread.retain(|file| !self.results.contains_key(&id(&base, file)));
+        unread.retain(|file| !self.results.contains_key(&file_id(&base.folder, file)));
         let stored = summary::read(&base).await;
         for regions in unsummarized(&unread, &summary::empty()).chunks(REGIONS_PER_REPORT) {
             (self.progress)(self.bytes, self.total_bytes);
@@ -235,7 +244,8 @@ impl<'a> FilesRead<'a> {
             for file in &batch {
                 let path = base.path_of(file);
                 let damage = problems.iter().find(|damage| damage.object == path);
-                self.results.insert(id(&base, file), damage.cloned());
+                self.results
+                    .insert(file_id(&base.folder, file), damage.cloned());
             }
             self.bytes += batch.iter().map(|file| file.size).sum::<u64>();
         }
@@ -244,9 +254,34 @@ impl<'a> FilesRead<'a> {
             summary::remove(&base).await;
             self.wrong_summary = Some(wrong_summary(&base));
         }
+        Ok(self.result_of(&base.folder, &files))
+    }
+
+    /// Like [`FilesRead::check`], for encrypted files whose key is not available.
+    pub async fn check_sha256(
+        &mut self,
+        archive: &Archive,
+        folder: &str,
+        files: &[File],
+    ) -> Result<BaseCheck, Failure> {
+        for file in files {
+            let id = file_id(folder, file);
+            if self.results.contains_key(&id) {
+                continue;
+            }
+            (self.progress)(self.bytes, self.total_bytes);
+            let damage = compare_sha256(archive, folder, file).await?;
+            self.results.insert(id, damage);
+            self.bytes += file.size;
+        }
+        Ok(self.result_of(folder, files))
+    }
+
+    /// Adds up the results of files that were all checked.
+    fn result_of(&self, folder: &str, files: &[File]) -> BaseCheck {
         let mut found = BaseCheck::default();
-        for file in &files {
-            match &self.results[&id(&base, file)] {
+        for file in files {
+            match &self.results[&file_id(folder, file)] {
                 Some(damage) => found.problems.push(damage.clone()),
                 None => {
                     found.files += 1;
@@ -256,7 +291,7 @@ impl<'a> FilesRead<'a> {
             }
         }
         found.problems.sort();
-        Ok(found)
+        found
     }
 
     /// Checks and summarizes the files of regions. Returns those of the regions with damage, which have to be checked one by one.
@@ -281,6 +316,10 @@ impl<'a> FilesRead<'a> {
         }
         Ok(suspects)
     }
+}
+
+fn file_id(folder: &str, file: &File) -> (String, Bytes) {
+    (snapshot_file(folder, &file.name), file.sha256.clone())
 }
 
 fn wrong_summary(snapshot: &Base) -> Failure {

@@ -27,7 +27,7 @@ use uuid::Uuid;
 const HASHED: usize = 1 << 20;
 
 /// A folder that becomes a snapshot.
-pub(super) struct SnapshotFolder {
+pub(crate) struct SnapshotFolder {
     pub storage: SharedStorage,
     pub folder: String,
     /// In the names of the files: two processes that make the same snapshot must not replace those of the other.
@@ -44,7 +44,7 @@ pub(super) struct SnapshotFolder {
 }
 
 #[derive(Default)]
-pub(super) struct Written {
+pub(crate) struct Written {
     pub files: Vec<File>,
     /// What they show.
     pub digests: FileDigests,

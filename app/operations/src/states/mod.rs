@@ -1,0 +1,184 @@
+//! Creates, names and verifies [long-term states](pitr_timeline::states). Retention decides which of them exist.
+//!
+//! ```text
+//! create
+//! ├─ Timeline::at     the newest snapshot and the log since then, exact or refused
+//! ├─ StateReader      reads the nearest state, so that only intact files are shared
+//! ├─ files::write     compares the records with those files, and writes the rest
+//! ├─ StateReader      reads the new files back
+//! └─ Index::commit    only now is it a state
+//! ```
+
+mod creation;
+mod files;
+mod labels;
+
+use std::path::Path;
+use std::time::Duration;
+
+use pitr_archive::{Archive, Damage};
+use pitr_failure::Failure;
+use pitr_format::Ts;
+use pitr_timeline::Timeline;
+use pitr_timeline::states::{Index, State, store};
+
+pub use self::creation::create;
+pub use self::labels::NewState;
+use crate::verification::long_term::{self, no_progress};
+
+const HOUR_MS: u64 = 3_600_000;
+const DAY_MS: u64 = 24 * HOUR_MS;
+
+/// Scheduled verification reads each state at least this often.
+pub const VERIFY_PERIOD: Duration = Duration::from_millis(30 * DAY_MS);
+/// The age at which it begins, which leaves time for reading and for retries.
+const DUE_AFTER_MS: u64 = 28 * DAY_MS;
+
+/// Removes a name. Returns false if no state has it. The next truncation deletes a state that nothing else retains.
+pub async fn release(archive: &Archive, name: &str) -> Result<bool, Failure> {
+    let storage = archive.storage();
+    let before = store::read(storage).await?;
+    if !before.states.iter().any(|it| labels::has_name(it, name)) {
+        return Ok(false);
+    }
+
+    let remove = |index: &mut Index| {
+        for state in &mut index.states {
+            state.names.retain(|known| known.name != name);
+        }
+        Ok(())
+    };
+    let after = store::update(storage, remove).await?;
+    labels::store_changed_records(archive, &before, &after).await;
+    Ok(true)
+}
+
+/// Whether [`verify_due`] has anything to read.
+pub fn is_verification_due(index: &Index, now: Ts) -> bool {
+    !due(index, now).is_empty()
+}
+
+/// Reads all states, each file once, and records the result in the index. Returns the damaged objects.
+pub async fn verify(timeline: &Timeline, temp_dir: &Path, now: Ts) -> Result<Vec<Damage>, Failure> {
+    let index = store::read(timeline.storage()).await?;
+    verify_these(timeline, &index.states, temp_dir, now).await
+}
+
+/// Like [`verify`] if any state is due. Otherwise it reads only the damaged ones, once a day, to notice a repair.
+pub async fn verify_due(
+    timeline: &Timeline,
+    temp_dir: &Path,
+    now: Ts,
+) -> Result<Vec<Damage>, Failure> {
+    let states = due(&store::read(timeline.storage()).await?, now);
+    verify_these(timeline, &states, temp_dir, now).await
+}
+
+async fn verify_these(
+    timeline: &Timeline,
+    states: &[State],
+    temp_dir: &Path,
+    now: Ts,
+) -> Result<Vec<Damage>, Failure> {
+    let found = Box::pin(long_term::check(timeline, states, temp_dir, &no_progress)).await?;
+    found.record(timeline, now).await?;
+    Ok(found.damage())
+}
+
+/// All states are read together, because they share most of their files.
+fn due(index: &Index, now: Ts) -> Vec<State> {
+    let age = |state: &State| {
+        now.physical_ms()
+            .saturating_sub(state.verified.physical_ms())
+    };
+    // A time in the future comes from a wrong clock, and must not postpone the verification.
+    let is_due = |state: &State| {
+        age(state) >= DUE_AFTER_MS || state.verified.physical_ms() > now.physical_ms() + HOUR_MS
+    };
+    let is_any_due = index.states.iter().any(is_due);
+
+    let mut states = index.states.clone();
+    states.retain(|state| is_any_due || (state.damage.is_some() && age(state) >= DAY_MS));
+    states
+}
+
+#[cfg(test)]
+mod tests {
+    use pitr_timeline::snapshot_folders::list_path;
+    use pitr_timeline::states::{Name, STATE_RECORD, StateDamage, new_folder};
+    use uuid::Uuid;
+
+    use super::*;
+    use crate::fixture;
+
+    fn day(number: u64) -> Ts {
+        Ts::compose(number * DAY_MS, 0)
+    }
+
+    /// An archive with one named state, whose objects are missing.
+    async fn archive_with_a_lost_state() -> (Timeline, State) {
+        let storage = fixture::log(day(1), true, Default::default()).await;
+        let state = State {
+            at: day(2),
+            folder: new_folder(day(2), Uuid::nil()),
+            names: vec![Name {
+                name: "audit".to_owned(),
+                expires: None,
+            }],
+            ..State::default()
+        };
+        let add = |index: &mut Index| {
+            index.states = vec![state.clone()];
+            Ok(())
+        };
+        store::update(&storage, add).await.unwrap();
+        (fixture::open(&storage).await, state)
+    }
+
+    #[test]
+    fn all_states_are_due_together_and_a_damaged_one_daily() {
+        let verified_on = |number| State {
+            verified: day(number),
+            ..State::default()
+        };
+        let mut index = Index {
+            states: vec![verified_on(100), verified_on(110)],
+            ..Index::default()
+        };
+        assert!(!is_verification_due(&index, day(127)));
+        assert_eq!(due(&index, day(128)), index.states);
+        assert_eq!(due(&index, day(109)), index.states);
+
+        index.states[1].damage = Some(StateDamage {
+            object: "file".to_owned(),
+            what: "missing".to_owned(),
+        });
+        assert!(!is_verification_due(&index, day(110)));
+        assert_eq!(due(&index, day(111)), &index.states[1..]);
+    }
+
+    #[tokio::test]
+    async fn a_lost_file_list_is_reported_and_recorded() {
+        let (timeline, state) = archive_with_a_lost_state().await;
+        let dir = tempfile::tempdir().unwrap();
+        let damage = verify(&timeline, dir.path(), day(9)).await.unwrap();
+        let objects: Vec<_> = damage.into_iter().map(|it| it.object).collect();
+        assert_eq!(objects, [list_path(&state.folder)]);
+
+        let index = store::read(timeline.storage()).await.unwrap();
+        assert!(!index.states[0].is_sound());
+        assert_eq!(index.states[0].verified, day(9));
+    }
+
+    #[tokio::test]
+    async fn a_released_name_is_removed_from_the_record_too() {
+        let (timeline, state) = archive_with_a_lost_state().await;
+        assert_eq!(release(timeline.archive(), "audit").await, Ok(true));
+        assert_eq!(release(timeline.archive(), "audit").await, Ok(false));
+
+        let path = format!("{}{STATE_RECORD}", state.folder);
+        let bytes = timeline.storage().get(&path).await.unwrap();
+        let record: State = store::decode(&path, &bytes).unwrap().unwrap();
+        assert!(record.names.is_empty());
+    }
+}
