@@ -75,8 +75,7 @@ pub(super) async fn write(
     let (shared, mut shown) = comparison.unchanged(other.contents);
 
     // Changes tend to stay within the regions of the cluster, which the files of its snapshot follow.
-    let regions = plan.base.as_ref().map(|base| Group::of(&base.files));
-    let regions = regions.unwrap_or_default();
+    let regions = Group::of(plan.base.as_ref().map_or(&[][..], |base| &base.files[..]));
     let target = NewFiles {
         bounds: Bounds::of(shared.iter().chain(&regions)),
         shared,
