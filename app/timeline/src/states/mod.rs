@@ -15,11 +15,11 @@ pub mod index;
 pub mod names;
 pub mod open;
 pub mod policy;
+#[cfg(test)]
+mod reading_tests;
 pub mod recovery;
 pub mod report;
 pub mod store;
-#[cfg(test)]
-mod reading_tests;
 
 use pitr_format::Ts;
 use uuid::Uuid;
