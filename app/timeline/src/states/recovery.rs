@@ -7,7 +7,9 @@ use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
 use pitr_storage::{SharedStorage, if_exists};
 
-use super::{Index, Name, STATE_RECORD, STATES_DIR, State, Unit, folder_of, open, store};
+use super::{
+    Index, Name, STATE_RECORD, STATES_DIR, State, StateDamage, Unit, folder_of, open, store,
+};
 use crate::snapshot_folders::list_path;
 
 /// Returns whether the archive has neither an index nor any object of a state. It takes one request.
@@ -90,6 +92,16 @@ impl Unindexed {
         for folder in unknown.keys() {
             if has_record(folder) {
                 found.states.extend(read_record(storage, folder).await?);
+            }
+        }
+        // No sweep has spared the files of a state without an entry. An incomplete one must not replace a log or another state.
+        for state in &mut found.states {
+            let files = files(storage, state).await?.unwrap_or_default();
+            let paths = files.into_iter().map(|file| file.path);
+            let mut needed = paths.chain([list_path(&state.folder)]);
+            if let Some(object) = needed.find(|path| !sizes.contains_key(path)) {
+                let what = "it is missing".to_owned();
+                state.damage = Some(StateDamage { object, what });
             }
         }
         for state in &index.states {

@@ -2,12 +2,16 @@
 
 use std::collections::BTreeMap;
 
+use jiff::tz::TimeZone;
 use pitr_archive::verdict::{Facts, Grade};
 use pitr_failure::Failure;
 use pitr_format::Ts;
 use pitr_timeline::states::{Index, Period, State, Unit, recovery};
 
 use crate::states::NewState;
+
+/// The largest difference between two time zones.
+const MAX_ZONE_SHIFT_MS: u64 = 26 * 60 * 60 * 1000;
 
 /// A truncation of the log.
 pub(super) struct Cut<'a> {
@@ -45,9 +49,15 @@ impl Cut<'_> {
             .map(|stretch| (stretch.from, stretch.to))
             .collect();
 
+        // In a new zone, a period may have ended before the log although it was still running at the previous cut.
+        let mut from = self.facts.log_start;
+        if has_other_zone(index, &zone) {
+            from = from.earlier(MAX_ZONE_SHIFT_MS);
+        }
+
         let mut by_time = BTreeMap::<Ts, Vec<Period>>::new();
         for unit in Unit::ALL {
-            let first = Period::containing(unit, self.facts.log_start, &zone);
+            let first = Period::containing(unit, from, &zone);
             let periods = std::iter::successors(first, |period| period.next(&zone));
             let mut missed = Vec::new();
             for period in periods.take_while(|period| period.start < self.until) {
@@ -101,6 +111,13 @@ impl Cut<'_> {
             }
         }
     }
+}
+
+/// Whether a state was created for a period of another time zone.
+fn has_other_zone(index: &Index, zone: &TimeZone) -> bool {
+    let mut periods = index.states.iter().flat_map(|state| &state.periods);
+    periods
+        .any(|period| Period::containing(period.unit, period.start, zone).as_ref() != Some(period))
 }
 
 /// Returns the index as it would be with these states. Those that do not exist yet have no folder.
@@ -189,6 +206,22 @@ mod tests {
 
         let index = with_states(&index, &found.states, |_| false);
         assert!(due(&log(), "04-10T00:00:00", &index).states.is_empty());
+    }
+
+    #[test]
+    fn a_change_of_the_time_zone_skips_no_period() {
+        let created = due(&log(), "02-28T20:00:00", &monthly(12)).states;
+        let mut index = with_states(&monthly(12), &created, |_| false);
+        // There, February has already ended.
+        index.policy.timezone = "Asia/Tokyo".to_owned();
+        let start = ts("02-28T20:00:00");
+        let rest = Facts::of_log(start, Some(ts("04-20T00:00:00")), true);
+
+        let found = due(&rest, "03-02T00:00:00", &index);
+        assert_eq!(found.states.len(), 1);
+        assert_eq!(found.states[0].periods.last().unwrap().label, "2026-02");
+        let index = with_states(&index, &found.states, |_| false);
+        assert!(due(&rest, "03-02T00:00:00", &index).states.is_empty());
     }
 
     #[test]

@@ -65,10 +65,33 @@ pub(in crate::retention) async fn remove_expired(
     let Some(index) = leftovers.note(expired) else {
         return Ok(());
     };
+    sweep(storage, &index, lock, leftovers).await
+}
+
+/// Deletes what is unused in retired folders, and expires nothing.
+pub(super) async fn remove_retired(storage: &SharedStorage) -> Result<(), Failure> {
+    let mut lock = Lock::take(storage, Timestamp::now()).await?;
+    let mut leftovers = Leftovers::default();
+    let swept = match store::read(storage).await {
+        Ok(index) => sweep(storage, &index, &mut lock, &mut leftovers).await,
+        Err(failure) => Err(failure),
+    };
+    lock.release(storage).await;
+    swept?;
+    leftovers.into_result()
+}
+
+/// `index` must have been read under the lock.
+async fn sweep(
+    storage: &SharedStorage,
+    index: &Index,
+    lock: &mut Lock,
+    leftovers: &mut Leftovers,
+) -> Result<(), Failure> {
     if index.retired.is_empty() {
         return Ok(());
     }
-    let Some(used) = leftovers.note(used_files(storage, &index).await) else {
+    let Some(used) = leftovers.note(used_files(storage, index).await) else {
         return Ok(());
     };
     let is_used = |path: &str| match &used {
@@ -142,4 +165,156 @@ async fn list(storage: &SharedStorage, folder: &str) -> Result<BTreeMap<String, 
         .into_iter()
         .map(|object| (object.path, object.size))
         .collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use pitr_format::catalog::digest;
+    use pitr_format::snapshot_meta::SnapshotMeta;
+    use pitr_proto::backup::File;
+    use pitr_storage::StorageErrorKind;
+    use pitr_storage::fault::{Call, Fault, FaultPlan, FaultyStorage, Rule, When};
+    use pitr_timeline::snapshot_folders::{list_path, publish};
+    use pitr_timeline::states::{Name, STATE_RECORD, State, new_folder};
+    use uuid::Uuid;
+
+    use super::*;
+    use crate::fixture;
+    use crate::retention::long_term::expire_without_cut;
+
+    fn folder(number: u64) -> String {
+        new_folder(Ts::new(number), Uuid::nil())
+    }
+
+    /// Stores a named state. Each of its files is given by the state that has written it, and its name.
+    async fn put_state(storage: &SharedStorage, number: u64, files: &[(u64, &str)]) {
+        let own = folder(number);
+        let mut meta = SnapshotMeta {
+            cluster_id: 7,
+            cluster_version: "8.5.4".to_owned(),
+            ts: Ts::new(number),
+            files: Vec::new(),
+        };
+        for &(owner, name) in files {
+            let path = format!("{}{name}", folder(owner));
+            storage.put(&path, "x".into()).await.unwrap();
+            meta.files.push(File {
+                name: if owner == number {
+                    name.to_owned()
+                } else {
+                    format!("/{path}")
+                },
+                size: 1,
+                ..File::default()
+            });
+        }
+        publish(storage, &own, &meta, "test", None).await.unwrap();
+
+        let state = State {
+            at: meta.ts,
+            list_digest: digest(&storage.get(&list_path(&own)).await.unwrap()),
+            folder: own,
+            names: vec![Name {
+                name: format!("state-{number}"),
+                expires: None,
+            }],
+            ..State::default()
+        };
+        recovery::write_record(storage, &state).await.unwrap();
+        recovery::adopt(storage).await.unwrap();
+    }
+
+    /// The second state shares two files with the first, and the third one of those.
+    async fn three_states() -> SharedStorage {
+        let storage = fixture::log(Ts::new(1), true, Default::default()).await;
+        put_state(&storage, 1, &[(1, "a.sst"), (1, "b.sst"), (1, "c.sst")]).await;
+        put_state(&storage, 2, &[(1, "a.sst"), (1, "b.sst"), (2, "d.sst")]).await;
+        put_state(&storage, 3, &[(1, "a.sst"), (3, "e.sst")]).await;
+        storage
+    }
+
+    async fn release(storage: &SharedStorage, number: u64) {
+        let (timeline, name) = (fixture::open(storage).await, format!("state-{number}"));
+        let released = crate::states::release(timeline.archive(), &name).await;
+        assert_eq!(released, Ok(true));
+    }
+
+    async fn run(storage: &SharedStorage) -> Result<(), Failure> {
+        let timeline = fixture::open(storage).await;
+        Box::pin(expire_without_cut(timeline.archive())).await
+    }
+
+    async fn objects(storage: &SharedStorage, number: u64) -> Vec<String> {
+        let folder = folder(number);
+        let paths = list(storage, &folder).await.unwrap().into_keys();
+        paths.map(|path| path[folder.len()..].to_owned()).collect()
+    }
+
+    async fn lose_index(storage: &SharedStorage) {
+        for object in storage.list(store::INDEX_DIR).await.unwrap() {
+            storage.delete(&object.path).await.unwrap();
+        }
+    }
+
+    #[tokio::test]
+    async fn a_shared_file_remains_until_its_last_state_expires() {
+        let storage = three_states().await;
+        release(&storage, 1).await;
+        run(&storage).await.unwrap();
+        assert_eq!(objects(&storage, 1).await, ["a.sst", "b.sst"]);
+        let retired = store::read(&storage).await.unwrap().retired;
+        assert_eq!(retired, BTreeMap::from([(folder(1), 2)]));
+
+        lose_index(&storage).await;
+        run(&storage).await.unwrap();
+        assert_eq!(objects(&storage, 1).await, ["a.sst", "b.sst"]);
+
+        release(&storage, 2).await;
+        run(&storage).await.unwrap();
+        assert_eq!(objects(&storage, 1).await, ["a.sst"]);
+        assert!(objects(&storage, 2).await.is_empty());
+
+        release(&storage, 3).await;
+        run(&storage).await.unwrap();
+        assert!(objects(&storage, 1).await.is_empty());
+        assert!(store::read(&storage).await.unwrap().retired.is_empty());
+    }
+
+    #[tokio::test]
+    async fn no_file_is_deleted_while_a_list_is_damaged() {
+        let storage = three_states().await;
+        let path = list_path(&folder(2));
+        storage.put(&path, "damaged".into()).await.unwrap();
+        release(&storage, 1).await;
+        run(&storage).await.unwrap();
+        assert_eq!(objects(&storage, 1).await, ["a.sst", "b.sst", "c.sst"]);
+    }
+
+    #[tokio::test]
+    async fn no_file_is_deleted_before_the_record_and_a_later_sweep_continues() {
+        let storage = three_states().await;
+        release(&storage, 1).await;
+        let before = objects(&storage, 1).await;
+        let fault = Fault::Error(When::Before, StorageErrorKind::Transient);
+        let rule = Rule::always(Call::Delete, fault).on_names(|path| path.ends_with(STATE_RECORD));
+        let faulty: SharedStorage =
+            FaultyStorage::new(storage.clone(), FaultPlan::none().with(rule));
+        run(&faulty).await.unwrap_err();
+        assert_eq!(objects(&storage, 1).await, before);
+
+        remove_retired(&storage).await.unwrap();
+        assert_eq!(objects(&storage, 1).await, ["a.sst", "b.sst"]);
+    }
+
+    #[tokio::test]
+    async fn a_state_that_has_lost_a_file_is_adopted_as_damaged() {
+        let storage = three_states().await;
+        lose_index(&storage).await;
+        let shared = format!("{}b.sst", folder(1));
+        storage.delete(&shared).await.unwrap();
+
+        let index = recovery::adopt(&storage).await.unwrap();
+        let sound: Vec<_> = index.states.iter().map(State::is_sound).collect();
+        assert_eq!(sound, [false, false, true]);
+    }
 }

@@ -188,12 +188,17 @@ impl Retention {
         let (due, temp_dir) = (self.due(&index)?, self.temp_dir());
         for new in &due.states {
             let creating = states::create(&self.timeline, new, &temp_dir, Arc::default());
-            Box::pin(creating).await.map_err(|failure| {
-                failure.effect(format!(
+            if let Err(failure) = Box::pin(creating).await {
+                // Each attempt writes another folder, so repeated failures would fill the storage.
+                if let Err(other) = Box::pin(expiry::remove_retired(storage)).await {
+                    let reason = other.one_line();
+                    tracing::warn!(reason, "the files of an unfinished long-term state remain");
+                }
+                return Err(failure.effect(format!(
                     "the long-term state of {} was not created, so nothing was removed",
                     time::line(new.at)
-                ))
-            })?;
+                )));
+            }
         }
 
         let after = store::read(storage).await?;
@@ -234,8 +239,9 @@ fn unconfirmed(stored: &KeepPolicy, storage: &SharedStorage) -> Failure {
 #[cfg(test)]
 mod tests {
     use pitr_format::snapshot_meta::SnapshotMeta;
-    use pitr_timeline::snapshot_folders::{of_whole, publish};
-    use pitr_timeline::states::State;
+    use pitr_storage::fault::{FaultPlan, FaultyStorage, When};
+    use pitr_timeline::snapshot_folders::{list_path, of_whole, publish};
+    use pitr_timeline::states::{STATES_DIR, State, folder_of};
 
     use super::*;
     use crate::fixture::{self, open};
@@ -304,6 +310,22 @@ mod tests {
         assert_eq!(labels(&storage).await, ["2020-03"]);
         assert!(storage.list(&february.folder).await.unwrap().is_empty());
         assert!(store::read(&storage).await.unwrap().retired.is_empty());
+    }
+
+    #[tokio::test]
+    async fn a_failed_creation_deletes_its_own_objects_and_no_log() {
+        let storage = log().await;
+        let faults = FaultPlan::failing_writes(When::Before, |path| {
+            folder_of(path).is_some_and(|folder| path == list_path(folder))
+        });
+        let faulty: SharedStorage = FaultyStorage::new(storage.clone(), faults);
+        let planned = plan(&faulty, Keep::Since(ts("04-11")), monthly(2, false)).await;
+        Box::pin(planned.carry_out(|| ())).await.unwrap_err();
+
+        assert!(open(&storage).await.info().truncate_safepoint.is_zero());
+        for object in storage.list(STATES_DIR).await.unwrap() {
+            assert_eq!(folder_of(&object.path), None);
+        }
     }
 
     #[tokio::test]
