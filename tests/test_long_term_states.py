@@ -66,6 +66,15 @@ class Reading(WithWorkplace):
                 self.assertIn(part, refusal)
         self.assertIn("no log of the changes", it.failure(2, "diff", "--since", monthly(1), "--until", february))
         self.assertIn("audit", it.failure(2, "scan", "--at", "unknown"))
+        self.assertIn("only as a long-term state", it.failure(2, "snapshot", "create", "--from-archive", "--at", february))
+
+        printed = it.report()["states"][1]["at"]["local"]
+        self.assertIn(printed, self.place.tikv_pitr("status", "-u", it.cluster.pd, ends=(0, 21)))
+        self.assertEqual(it.scan(printed), it.expected["audit"])
+        copy = it.json("snapshot", "export", "--at", printed, "--to", f"local://{self.place.path('audit')}")
+        self.assertEqual(copy["at"]["tso"], it.audit_at)
+        it.run("keep", "second-name", "--only", "--at", printed)
+        self.assertEqual(it.report()["states"][1]["kept_by"], ["audit", "second-name"])
 
     def test_a_state_of_a_volume_warns_that_the_contents_of_its_files_may_be_gone(self) -> None:
         it = Months(self.place)

@@ -30,10 +30,12 @@ pub(crate) async fn open(
     state: &CheckedState,
 ) -> Result<PastData, Failure> {
     let mut source = LogSource::at(timeline.clone(), When::at(state.restored));
-    source.policy.begin = state
-        .base
-        .clone()
-        .map_or(Begin::LogOnly, |base| Begin::Given(Box::new(base)));
+    source.policy.begin = match &state.base {
+        // A given snapshot would be checked against the log, which no longer has that time.
+        Some(base) if state.long_term().is_some() => Begin::Preferred(base.ts),
+        Some(base) => Begin::Given(Box::new(base.clone())),
+        None => Begin::LogOnly,
+    };
     let options = past::Options {
         temp_dir: standby.temp_dir.clone(),
         cache_bytes: CACHE_BYTES,

@@ -62,9 +62,18 @@ impl Replacement {
     /// Returns `refusal` unless there is such a state, and it can be opened.
     async fn choose(&self, refusal: Failure) -> Result<ChosenLog, Failure> {
         let archive = self.timeline.archive();
-        let Some(state) = choice::instead_of_log(archive, self.at, &refusal).await else {
+        let Some(mut state) = choice::instead_of_log(archive, self.at, &refusal).await else {
             return Err(refusal);
         };
+        // The state was made from this log, and only a truncation records what has been found wrong with that since.
+        if state.doubt.is_none()
+            && let Ok(inventory) = Box::pin(self.timeline.inventory(Some(self.at))).await
+        {
+            let verdict = inventory.facts.at(self.at);
+            let first = verdict.inexact_gaps(false).next();
+            state.doubt = first.map(|gap| gap.cause.to_string());
+        }
+
         let when = When::at(self.at);
         let choosing = ChosenLog::new(&self.timeline, &when, &self.keys, &self.policy, Some(state));
         Box::pin(choosing).await.or(Err(refusal))

@@ -10,6 +10,7 @@ use pitr_operations::snapshot::snapshot_export::{
     Copied, Export, ExportEncryption, ExportedSnapshot,
 };
 use pitr_timeline::checkpoint_or;
+use pitr_timeline::states::with_tso;
 
 use super::args::{OutputArgs, StorageArgs, point_in};
 use super::key_args::{KeyArgs, SnapshotKeyArgs};
@@ -29,7 +30,7 @@ command again.";
 #[command(after_help = EXAMPLES)]
 pub struct Args {
     /// Export the newest snapshot at or before this point in time: a date and time (`2026-11-22 09:10:28`, local unless it has an offset),
-    /// `20:48`, `-10m`, Unix time, a TSO. The name or the TSO of a long-term state exports that state. Default: the newest snapshot.
+    /// `20:48`, `-10m`, Unix time, a TSO. The name or the time of a long-term state exports that state. Default: the newest snapshot.
     #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
     at: Option<String>,
     #[command(flatten)]
@@ -56,7 +57,7 @@ pub async fn run(args: Args) -> Outcome {
     let storage = url.open_existing()?;
     let point = point_in(&storage, args.at.as_deref()).await?;
     let archive = Archive::open(storage, args.room.env()).await?;
-    let at = match &point {
+    let at = match &with_tso(&archive, point).await? {
         Some(point) => Some(checkpoint_or(&archive, Some(point), time::local_now())?),
         None => None,
     };

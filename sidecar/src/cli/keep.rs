@@ -12,7 +12,7 @@ use pitr_restore_worker::Progress;
 use pitr_storage::SharedStorage;
 use pitr_timeline::holds::{self, Hold};
 use pitr_timeline::states::report::CONTENTS_NOTICE;
-use pitr_timeline::states::{Name, StateReport, StatesReport, store};
+use pitr_timeline::states::{Name, StateReport, StatesReport, store, with_tso};
 use pitr_timeline::{Timeline, When, resolve};
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -166,7 +166,10 @@ async fn keep_state(args: &Args, name: &str) -> Outcome {
 }
 
 async fn time_of(timeline: &Timeline, args: &Args) -> Result<Ts, Failure> {
-    let at = point_in(timeline.storage(), args.at.as_deref()).await?;
+    let mut at = point_in(timeline.storage(), args.at.as_deref()).await?;
+    if args.only {
+        at = with_tso(timeline.archive(), at).await?;
+    }
     let inventory = timeline.inventory(Some(Ts::MAX)).await?;
     resolve(timeline.archive(), &inventory.facts, &When::given(at))
 }

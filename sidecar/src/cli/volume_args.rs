@@ -8,7 +8,7 @@ use pitr_juicefs::diff::Differences;
 use pitr_juicefs::model::volumes;
 use pitr_juicefs::search::Archived;
 use pitr_operations::past::Access;
-use pitr_timeline::{KeySelection, LogSource, Warning, When};
+use pitr_timeline::{KeySelection, LogSource, Warning};
 
 use super::args::OutputArgs;
 use super::diff::{FileType, shell_word};
@@ -69,21 +69,20 @@ impl Interval {
         volume: &ArchivedVolume,
         access: Access,
     ) -> Result<(String, Differences, Start), Failure> {
-        let from = match &self.from {
+        let since = match &self.from {
             Some(from) => Some(volume.past.start_point(from).await?),
             None => None,
         };
         let (name, source) = volume.source(self.to.as_deref()).await?;
         let archived = Archived::read(&source).await?;
-        let asked = from
+        let asked = since
+            .as_ref()
             .map(|from| from.resolve(source.when.now, Some(archived.end)))
             .transpose()?;
         let from = asked.unwrap_or_default().max(archived.first());
-        if let Some(asked) = asked.filter(|asked| *asked < from) {
-            let start = LogSource {
-                when: When::at(asked),
-                ..source.clone()
-            };
+        if asked.is_some_and(|asked| asked < from) {
+            let mut start = source.clone();
+            start.when.point = since;
             if matches!(start.is_before_log().await, Ok(true)) {
                 output::say(&format!(
                     "warning: only the time since {} is searched, because `--since` is a long-term state; `--until` searches such a state",

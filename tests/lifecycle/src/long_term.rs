@@ -95,8 +95,9 @@ impl World {
 
         let is_intact = !self.was_harmed && self.log_state == LogState::Running;
         for at in times {
-            let question = self.question(&self.storage, Some(at), Selection::All);
-            let question = question.unpromised();
+            let question = self
+                .question(&self.storage, Some(at), Selection::All)
+                .unpromised();
             let answer = self
                 .restore(self.storage.fork(), &question, Begin::Newest)
                 .await;

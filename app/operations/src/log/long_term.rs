@@ -61,7 +61,8 @@ pub fn describe(state: &StateReport) -> String {
     } else {
         state.kept_by.join(", ")
     };
-    let mut parts = vec![format!("{}: {names}", state.at.to_second())];
+    // With milliseconds, because `--at` never rounds to a state.
+    let mut parts = vec![format!("{}: {names}", state.at.local)];
     parts.extend(state.problem.iter().chain(&state.notes).cloned());
     parts.join("; ")
 }

@@ -27,7 +27,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use pitr_archive::encryption::write_keys;
 use pitr_archive::snapshots::FileList;
-use pitr_failure::{Code, Failure};
+use pitr_failure::{Code, Failure, advice, command};
 use pitr_format::cipher::DataKey;
 use pitr_format::digest::ScanDigest;
 use pitr_format::snapshot_meta::SnapshotMeta;
@@ -121,6 +121,10 @@ async fn make_of(
     temp_dir: PathBuf,
     progress: Arc<Progress>,
 ) -> Result<MadeSnapshot, Failure> {
+    if plan.long_term().is_some() {
+        return Err(only_long_term(plan));
+    }
+
     let existing = plan.base.clone().filter(|base| base.ts == plan.restored);
     if existing.is_none() {
         refuse_unproven(plan)?;
@@ -273,6 +277,19 @@ fn describe(
         existed: began_with == Some(plan.restored),
         warnings: Vec::new(),
     }
+}
+
+/// No log continues from a long-term state, so a snapshot of it would serve no other point in time.
+fn only_long_term(plan: &CheckedState) -> Failure {
+    let (at, shown) = (plan.restored, time::line(plan.restored));
+    let what = format!("the log cannot restore {shown}, which exists only as a long-term state");
+    Failure::new(Code::OutsideWindow, what)
+        .at(&plan.slices.uri)
+        .effect("no snapshot was created")
+        .action(advice![
+            "restores read the state without a snapshot. To copy it, run ",
+            command!["snapshot export", Archive, "--at {at}", "--to COPY"]
+        ])
 }
 
 /// Later restores take the snapshot for a full copy of the cluster, so whatever the log lacks would never be missed again.

@@ -310,7 +310,7 @@ impl Export {
                     NextCommand::snapshot_create(),
                     ", or create one from the log with ",
                     command!["snapshot create", "--from-archive", Archive],
-                    ". To export a long-term state, specify its name or its TSO"
+                    ". To export a long-term state, specify its name or its time"
                 ])
         })
     }

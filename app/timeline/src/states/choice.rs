@@ -20,11 +20,7 @@ pub(crate) async fn before_log(
         return Ok(None);
     };
 
-    // Times are printed without the logical part of their TSO.
-    let is_instant = matches!(when.point, Some(Point::Instant(_)));
-    let has_time = |state: &State| {
-        state.at == at || (is_instant && state.at.physical_ms() == at.physical_ms())
-    };
+    let has_time = |state: &State| state.at == at || is_printed_as(state, when.point.as_ref());
     let states = store::read(archive.storage()).await?.states;
     let (discarded_states, states): (Vec<_>, Vec<_>) = states
         .into_iter()
@@ -43,6 +39,23 @@ pub(crate) async fn before_log(
     let periods = timeline.inventory(None).await?.facts.periods();
     let first_in_log = periods.first().map(|period| period.from);
     Err(between(archive, &states, at, first_in_log))
+}
+
+/// Replaces the printed time of a state with its TSO, for commands that look states up by themselves.
+pub async fn with_tso(archive: &Archive, point: Option<Point>) -> Result<Option<Point>, Failure> {
+    if !matches!(point, Some(Point::Instant(_))) {
+        return Ok(point);
+    }
+
+    let mut states = store::read(archive.storage()).await?.states;
+    states.retain(|state| is_printed_as(state, point.as_ref()) && !state.is_discarded(archive));
+    let first = states.iter().map(|state| state.at).min();
+    Ok(first.map(Point::Tso).or(point))
+}
+
+/// Times are printed without the logical part of their TSO.
+fn is_printed_as(state: &State, point: Option<&Point>) -> bool {
+    point == Some(&Point::Instant(state.at.physical_ms()))
 }
 
 /// Returns the time at which a state may replace the log, should that be refused.

@@ -24,6 +24,7 @@ pub mod store;
 use pitr_format::Ts;
 use uuid::Uuid;
 
+pub use self::choice::with_tso;
 pub use self::index::{Index, Name, State, StateDamage};
 pub use self::policy::{KeepPolicy, Period, PolicyChange, Unit};
 pub use self::report::{StateReport, StatesReport};

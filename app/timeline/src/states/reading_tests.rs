@@ -4,14 +4,14 @@ use pitr_archive::Damage;
 use pitr_archive::verdict::Grade;
 use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
-use pitr_format::catalog::digest;
+use pitr_format::catalog::{UnloggedChange, UnloggedKind, digest};
 use pitr_format::snapshot_meta::SnapshotMeta;
 use pitr_foundation::time::Point;
 use pitr_proto::backup::File;
 use pitr_storage::SharedStorage;
 use uuid::Uuid;
 
-use super::{Index, Name, State, damage, names, new_folder, open, store};
+use super::{Index, Name, State, damage, names, new_folder, open, store, with_tso};
 use crate::snapshot_folders::{list_path, publish};
 use crate::snapshot_head::Head;
 use crate::{CheckedState, KeySelection, Policy, Warning, When, assessment, fixture, holds};
@@ -97,14 +97,28 @@ async fn a_state_before_the_log_is_exact_and_needs_no_log() {
 }
 
 #[tokio::test]
+async fn only_the_printed_time_of_a_state_is_replaced_with_its_tso() {
+    let storage = archive().await;
+    add(&storage, FEBRUARY, "february", "1_write.sst").await;
+    let timeline = fixture::open(&storage).await;
+
+    let found = with_tso(timeline.archive(), Some(Point::Instant(2_000))).await;
+    assert_eq!(found, Ok(Some(Point::Tso(FEBRUARY))));
+    for other in [Point::Instant(2_001), Point::Tso(Ts::compose(2_000, 0))] {
+        let found = with_tso(timeline.archive(), Some(other.clone())).await;
+        assert_eq!(found, Ok(Some(other)));
+    }
+}
+
+#[tokio::test]
 async fn a_time_between_states_is_refused_with_the_nearest_ones() {
     let storage = archive().await;
     for (at, name) in [(JANUARY, "first"), (FEBRUARY, "second"), (MARCH, "third")] {
         add(&storage, at, name, "1_write.sst").await;
     }
 
-    let refusal = read(&storage, Point::Tso(FEBRUARY.next())).await;
-    let refusal = refusal.err().unwrap();
+    let between = Point::Tso(FEBRUARY.next());
+    let refusal = read(&storage, between).await.err().unwrap();
     assert_eq!(refusal.code, Code::OutsideWindow);
     let action = refusal.action.to_string();
     assert!(action.contains("earlier one is `second`"), "{action}");
@@ -121,6 +135,24 @@ async fn a_state_replaces_a_lost_log_only_at_its_own_time() {
     let opened = read(&storage, Point::Tso(at)).await.unwrap();
     assert_eq!(opened.long_term(), Some(&state));
     assert!(read(&storage, Point::Tso(at.next())).await.is_err());
+}
+
+#[tokio::test]
+async fn a_state_that_replaces_a_lost_log_inherits_its_inexact_verdict() {
+    let storage = archive().await;
+    let at = Ts::compose(15_000, 0);
+    add(&storage, at, "audit", "1_write.sst").await;
+    let bypass = UnloggedChange {
+        kind: UnloggedKind::RangeDelete,
+        from: Ts::compose(11_000, 0),
+        to: Ts::compose(12_000, 0),
+    };
+    let timeline = fixture::open(&storage).await;
+    let recording = crate::catalog::record(timeline.archive(), |it| it.unlogged = vec![bypass]);
+    recording.await.unwrap();
+
+    let opened = read(&storage, Point::Tso(at)).await.unwrap();
+    assert!(opened.long_term().is_some() && !opened.is_exact());
 }
 
 #[tokio::test]

@@ -49,7 +49,10 @@ pub(super) fn draw(out: &mut Html, overview: &Overview<'_>, task: &TaskStatus) {
     };
     let states = task.long_term.states();
     let is_picked = |state: &&StateReport| match (&picked, overview.picked) {
-        (Ok(at), _) => *at == state.at.ts() && !is_restorable(at),
+        (Ok(at), _) => {
+            let printed = Ts::compose(state.at.ts().physical_ms(), 0);
+            [state.at.ts(), printed].contains(at) && !is_restorable(at)
+        }
         (Err(_), name) => state.kept_by.iter().any(|kept| Some(kept.as_str()) == name),
     };
     if let Some(state) = states

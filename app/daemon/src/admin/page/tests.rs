@@ -100,7 +100,7 @@ fn a_long_term_state_is_listed_and_can_be_picked_by_name_or_time() {
         ..StatesReport::default()
     });
     let page = |picked: Option<&str>| shown_at(vec![task.clone()], Vec::new(), picked);
-    let line = format!("{}: monthly-2026-09", at.to_second());
+    let line = format!("{}: monthly-2026-09", at.local);
     assert!(page(None).contains(&line));
 
     let has_command = |picked: &str| page(Some(picked)).contains("<pre>tikv-pitr restore point");
