@@ -155,8 +155,8 @@ fn nearest(period: &Period, limit: Ts, exact: &[(Ts, Ts)]) -> Option<(Ts, Ts)> {
         }
         let time = period.last_second().clamp(from, to);
         let second = time.physical_ms() / 1000 * 1000;
-        let whole = [second, second + 1000].map(|ms| Ts::compose(ms, 0));
-        let whole = whole.into_iter().find(|at| (from..=to).contains(at));
+        let seconds = [second, second + 1000].map(|ms| Ts::compose(ms, 0));
+        let whole = seconds.into_iter().find(|at| (from..=to).contains(at));
         Some((time, whole.unwrap_or(time)))
     };
     let candidates = exact.iter().filter_map(of_stretch);
