@@ -162,7 +162,8 @@ pub(crate) async fn copy_one(
         let what = "a truncation of the destination removed it while it was being copied";
         return Err(Damage::new(folder, what).into());
     };
-    let (path, record) = (recovery::record_path(folder), store::encode(committed));
+    let path = recovery::record_path(folder);
+    let record = recovery::encode_record(committed, &index.policy);
     Ok(transfer.put(&path, record.into(), Write::New).await?)
 }
 
@@ -264,7 +265,7 @@ async fn recover(transfer: &Transfer) -> Result<Vec<Damage>, Failure> {
         }
         lost.extend(found);
         if !sizes.contains_key(&record) {
-            let bytes = store::encode(state);
+            let bytes = recovery::encode_record(state, &index.policy);
             transfer.put(&record, bytes.into(), Write::New).await?;
         }
     }

@@ -69,9 +69,8 @@ impl Replacement {
         if state.doubt.is_none()
             && let Ok(inventory) = Box::pin(self.timeline.inventory(Some(self.at))).await
         {
-            let verdict = inventory.facts.at(self.at);
-            let first = verdict.inexact_gaps(false).next();
-            state.doubt = first.map(|gap| gap.cause.to_string());
+            let findings = archive.catalog().findings();
+            state.doubt = states::doubt::find(&state, &inventory.facts, findings);
         }
 
         let when = When::at(self.at);

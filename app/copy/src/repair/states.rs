@@ -12,7 +12,7 @@ use pitr_foundation::time;
 use pitr_timeline::snapshot_folders::list_path;
 use pitr_timeline::states::recovery::{self, Unindexed};
 use pitr_timeline::states::store::{self, INDEX_DIR};
-use pitr_timeline::states::{Index, State, damage};
+use pitr_timeline::states::{Index, KeepPolicy, State, damage};
 
 use super::{Repair, with_state_in_copy};
 use crate::states::{copy_one, decode_list, exists, missing, optional_objects, raise_policy};
@@ -55,7 +55,7 @@ pub(super) async fn repair(
 
     let (mut checked, mut intact, mut remaining) = (Checked::new(), HashSet::new(), Vec::new());
     for state in &index.states {
-        let found = repair_state(repair, state, &mut checked).await?;
+        let found = repair_state(repair, state, &index.policy, &mut checked).await?;
         if found.is_empty() {
             intact.insert(state.folder.clone());
         } else if exists(storage, state).await.unwrap_or(true) {
@@ -163,6 +163,7 @@ async fn bring_back(repair: &Repair, states: &[State]) -> Result<(), Failure> {
 async fn repair_state(
     repair: &Repair,
     state: &State,
+    policy: &KeepPolicy,
     checked: &mut Checked,
 ) -> Result<Vec<Damage>, Failure> {
     let (transfer, path) = (&repair.transfer, list_path(&state.folder));
@@ -206,7 +207,7 @@ async fn repair_state(
     if record.is_none() {
         let path = recovery::record_path(&state.folder);
         let found = Damage::new(path, "it is missing or damaged");
-        rewrite(repair, found, store::encode(state)).await?;
+        rewrite(repair, found, recovery::encode_record(state, policy)).await?;
     }
     if repair.write != Write::Never {
         for path in optional_objects(state) {

@@ -11,7 +11,9 @@ use pitr_restore_worker::RestoreOptions;
 use pitr_restore_worker::restore::{BaseCheck, KnownFiles};
 use pitr_timeline::Timeline;
 use pitr_timeline::snapshot_folders::list_path;
-use pitr_timeline::states::{Index, STATE_RECORD, State, StateDamage, damage, open, store};
+use pitr_timeline::states::{
+    Index, STATE_RECORD, State, StateDamage, damage, open, recovery, store,
+};
 
 use super::snapshots::{FilesRead, Progress, SnapshotCheck};
 
@@ -184,7 +186,8 @@ async fn try_store_record(archive: &Archive, state: &State) -> Result<(), Failur
             return Ok(());
         }
     }
-    storage.put(&path, store::encode(state).into()).await?;
+    let policy = store::read(storage).await?.policy;
+    recovery::write_record(storage, state, &policy).await?;
 
     // A record that is written after a truncation has emptied the folder would be adopted as a state without files.
     let index = store::read(storage).await?;

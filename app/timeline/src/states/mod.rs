@@ -3,7 +3,7 @@
 //! ```text
 //! tikv-pitr/states/index/<generation>, and its `.twin`   the policy, the states and their names
 //! tikv-pitr/states/<ts>-<run>/backupmeta                 the file list; a name that begins with `/` is a file of another state
-//! tikv-pitr/states/<ts>-<run>/tikv-pitr/state.json       its entry in the index, from which a lost index is rebuilt
+//! tikv-pitr/states/<ts>-<run>/tikv-pitr/state.json       its entry and the policy, from which a lost index is rebuilt
 //! ```
 //!
 //! Otherwise, a folder is that of a derived snapshot. Released versions delete nothing below [`STATES_DIR`], and no state refers to
@@ -11,6 +11,7 @@
 
 pub(crate) mod choice;
 pub mod damage;
+pub mod doubt;
 pub mod index;
 pub mod names;
 pub mod open;

@@ -1,14 +1,16 @@
 //! Restores entries of the index from the records in the folders of the states, and from the index of another copy.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, HashMap};
 
+use bytes::Bytes;
 use pitr_archive::stored::StoredObject;
 use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
 use pitr_storage::{SharedStorage, if_exists};
+use serde::{Deserialize, Serialize};
 
 use super::{
-    Index, Name, STATE_RECORD, STATES_DIR, State, StateDamage, Unit, folder_of, open, store,
+    Index, KeepPolicy, Name, STATE_RECORD, STATES_DIR, State, StateDamage, folder_of, open, store,
 };
 use crate::snapshot_folders::list_path;
 
@@ -45,19 +47,63 @@ pub fn record_path(folder: &str) -> String {
     format!("{folder}{STATE_RECORD}")
 }
 
+/// What the folder of a state stores of the index.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Record {
+    /// The entry of the state.
+    #[serde(flatten)]
+    pub state: State,
+    /// The policy of the archive.
+    pub policy: KeepPolicy,
+}
+
+/// Encodes the record of a state.
+pub fn encode_record(state: &State, policy: &KeepPolicy) -> Bytes {
+    store::encode(&Record {
+        state: state.clone(),
+        policy: policy.clone(),
+    })
+}
+
 /// Reads the record in a folder; `None` if it is missing or damaged.
-pub async fn read_record(storage: &SharedStorage, folder: &str) -> Result<Option<State>, Failure> {
+pub async fn read_record(storage: &SharedStorage, folder: &str) -> Result<Option<Record>, Failure> {
     let path = record_path(folder);
     let Some(bytes) = if_exists(storage.get(&path).await)? else {
         return Ok(None);
     };
-    Ok(store::decode::<State>(&path, &bytes)?.filter(|state| state.folder == folder))
+    Ok(store::decode::<Record>(&path, &bytes)?.filter(|record| record.state.folder == folder))
 }
 
 /// Writes or replaces the record of a state.
-pub async fn write_record(storage: &SharedStorage, state: &State) -> Result<(), Failure> {
-    let path = record_path(&state.folder);
-    Ok(storage.put(&path, store::encode(state).into()).await?)
+pub async fn write_record(
+    storage: &SharedStorage,
+    state: &State,
+    policy: &KeepPolicy,
+) -> Result<(), Failure> {
+    let (path, bytes) = (record_path(&state.folder), encode_record(state, policy));
+    Ok(storage.put(&path, bytes.into()).await?)
+}
+
+/// Replaces the records that have another policy than the index. Not for a copy, in which nothing is overwritten.
+pub async fn record_policy(storage: &SharedStorage, index: &Index) -> Result<(), Failure> {
+    for state in &index.states {
+        let record = read_record(storage, &state.folder).await?;
+        if record.is_some_and(|record| record.policy != index.policy) {
+            write_record(storage, state, &index.policy).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Records differ if a change of the policy was interrupted, or if one was written while the index was lost. The largest counts
+/// apply then, because only a confirmation may lower one.
+fn restore_policy(policy: &mut KeepPolicy, recorded: &KeepPolicy) {
+    policy.weekly = policy.weekly.max(recorded.weekly);
+    policy.monthly = policy.monthly.max(recorded.monthly);
+    policy.yearly = policy.yearly.max(recorded.yearly);
+    if policy.timezone == KeepPolicy::default().timezone {
+        policy.timezone.clone_from(&recorded.timezone);
+    }
 }
 
 /// The differences between an index and the folders in the storage.
@@ -65,6 +111,8 @@ pub async fn write_record(storage: &SharedStorage, state: &State) -> Result<(), 
 pub struct Unindexed {
     /// The states that have a record, but no entry.
     pub states: Vec<State>,
+    /// The policy in the record of each of them.
+    policies: Vec<KeepPolicy>,
     /// The unknown folders that only hold files of states, with their sizes.
     shared: BTreeMap<String, u64>,
     /// The folders of states without a record.
@@ -90,8 +138,11 @@ impl Unindexed {
 
         let mut found = Unindexed::default();
         for folder in unknown.keys() {
-            if has_record(folder) {
-                found.states.extend(read_record(storage, folder).await?);
+            if has_record(folder)
+                && let Some(record) = read_record(storage, folder).await?
+            {
+                found.states.push(record.state);
+                found.policies.push(record.policy);
             }
         }
         // No sweep has spared the files of a state without an entry. An incomplete one must not replace a log or another state.
@@ -128,42 +179,19 @@ impl Unindexed {
         Ok(found)
     }
 
-    /// Adds the entries. If the policy would expire one of these states, it was lost with them, and is raised to retain all periods.
+    /// Adds the entries, and restores the policy that may have been lost with them.
     pub fn apply(&self, index: &mut Index) {
-        let mut adopted = BTreeSet::new();
-        for state in &self.states {
+        // Newest first, for the time zone.
+        for (state, policy) in self.states.iter().zip(&self.policies).rev() {
             if index.state(&state.folder).is_none() && !index.retired.contains_key(&state.folder) {
                 insert(index, state.clone());
-                adopted.insert(state.folder.as_str());
+                restore_policy(&mut index.policy, policy);
             }
         }
         for (folder, bytes) in &self.shared {
             retire_shared(index, folder, *bytes);
         }
-
-        let reasons = index.reasons(Ts::MAX, |_| false);
-        let would_expire = index.states.iter().zip(reasons).any(|(state, reasons)| {
-            adopted.contains(state.folder.as_str())
-                && !state.periods.is_empty()
-                && reasons.is_empty()
-        });
-        if would_expire {
-            let [weeks, months, years] = Unit::ALL.map(|unit| count_periods(index, unit));
-            let policy = &mut index.policy;
-            policy.weekly = policy.weekly.max(weeks);
-            policy.monthly = policy.monthly.max(months);
-            policy.yearly = policy.yearly.max(years);
-        }
     }
-}
-
-fn count_periods(index: &Index, unit: Unit) -> u32 {
-    let periods = index.states.iter().flat_map(|state| &state.periods);
-    let labels: BTreeSet<_> = periods
-        .filter(|period| period.unit == unit)
-        .map(|period| &period.label)
-        .collect();
-    u32::try_from(labels.len()).unwrap_or(u32::MAX)
 }
 
 /// Adds the entry of a state whose files exist.
@@ -200,7 +228,7 @@ pub async fn adopt(storage: &SharedStorage) -> Result<Index, Failure> {
     for folder in &found.unrecorded {
         // A full storage must not prevent a truncation.
         if let Some(state) = index.state(folder)
-            && let Err(failure) = write_record(storage, state).await
+            && let Err(failure) = write_record(storage, state, &index.policy).await
         {
             let reason = failure.one_line();
             tracing::warn!(reason, "cannot write the record of a long-term state");
@@ -224,7 +252,8 @@ pub async fn rebuild(storage: &SharedStorage) -> Result<Index, Failure> {
 
     for state in index.states.clone() {
         if let Some(record) = read_record(storage, &state.folder).await? {
-            merge(&mut index, &record, Ts::ZERO);
+            merge(&mut index, &record.state, Ts::ZERO);
+            restore_policy(&mut index.policy, &record.policy);
         } else if storage.head(&list_path(&state.folder)).await?.is_none() {
             // The damaged generation has retired it.
             index.retire(&state.folder);
@@ -277,7 +306,15 @@ mod tests {
 
     use super::*;
     use crate::fixture;
-    use crate::states::{Period, new_folder};
+    use crate::states::{Period, Unit, new_folder};
+
+    fn seven_years() -> KeepPolicy {
+        KeepPolicy {
+            monthly: 84,
+            timezone: "Europe/Berlin".to_owned(),
+            ..KeepPolicy::default()
+        }
+    }
 
     /// Stores the folders of the first months of 1970, without an index.
     async fn put_months(storage: &SharedStorage, count: usize) -> Vec<State> {
@@ -293,7 +330,7 @@ mod tests {
             };
             let list = list_path(&state.folder);
             storage.put(&list, "list".into()).await.unwrap();
-            write_record(storage, &state).await.unwrap();
+            write_record(storage, &state, &seven_years()).await.unwrap();
             states.push(state);
         }
         states
@@ -312,8 +349,17 @@ mod tests {
         store::update(&storage, shorten).await.unwrap();
 
         let index = adopt(&storage).await.unwrap();
-        assert_eq!((&index.states, index.policy.monthly), (&states, 3));
+        assert_eq!((&index.states, index.policy.monthly), (&states, 84));
         assert_eq!(adopt(&storage).await, Ok(index));
+    }
+
+    #[tokio::test]
+    async fn a_record_that_was_written_without_the_index_does_not_lower_the_policy() {
+        let storage = fixture::storage();
+        let states = put_months(&storage, 3).await;
+        let none = KeepPolicy::default();
+        write_record(&storage, &states[2], &none).await.unwrap();
+        assert_eq!(adopt(&storage).await.unwrap().policy, seven_years());
     }
 
     #[tokio::test]
@@ -327,6 +373,7 @@ mod tests {
 
         let index = rebuild(&storage).await.unwrap();
         assert_eq!((index.generation, index.states), (damaged + 1, states));
+        assert_eq!(index.policy, seven_years());
     }
 
     #[test]

@@ -6,7 +6,8 @@ use jiff::tz::TimeZone;
 use pitr_archive::verdict::{Facts, Grade};
 use pitr_failure::Failure;
 use pitr_format::Ts;
-use pitr_timeline::states::{Index, Period, State, Unit, recovery};
+use pitr_format::finding::Finding;
+use pitr_timeline::states::{Index, Period, State, Unit, doubt, recovery};
 
 use crate::states::NewState;
 
@@ -102,12 +103,10 @@ impl Cut<'_> {
     }
 
     /// Marks the states whose time was found to be inexact after they were created. The evidence is deleted with the log.
-    pub(super) fn mark_doubts(&self, index: &mut Index) {
+    pub(super) fn mark_doubts(&self, index: &mut Index, findings: &[Finding]) {
         for state in &mut index.states {
             if state.doubt.is_none() && (self.facts.log_start..self.until).contains(&state.at) {
-                let verdict = self.facts.at(state.at);
-                let first = verdict.inexact_gaps(false).next();
-                state.doubt = first.map(|gap| gap.cause.to_string());
+                state.doubt = doubt::find(state, self.facts, findings);
             }
         }
     }
@@ -265,6 +264,7 @@ mod tests {
         let kind = UnloggedKind::RangeDelete;
         for (gap, is_sound) in [
             (Gap::of_change(UnloggedChange { kind, from, to }), false),
+            (Gap::new((from, to), Cause::Imported), false),
             (Gap::new((from, to), Cause::Missing), true),
         ] {
             let (mut facts, mut index) = (log(), with_states(&monthly(2), &created, |_| false));
@@ -274,7 +274,7 @@ mod tests {
                 until: ts("02-10T00:00:00"),
                 now: Ts::MAX,
             };
-            cut.mark_doubts(&mut index);
+            cut.mark_doubts(&mut index, &[]);
             assert_eq!(index.states[0].is_sound(), is_sound);
         }
     }

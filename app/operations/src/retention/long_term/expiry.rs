@@ -210,6 +210,7 @@ mod tests {
         }
         publish(storage, &own, &meta, "test", None).await.unwrap();
 
+        let policy = store::read(storage).await.unwrap().policy;
         let state = State {
             at: meta.ts,
             list_digest: digest(&storage.get(&list_path(&own)).await.unwrap()),
@@ -220,7 +221,8 @@ mod tests {
             }],
             ..State::default()
         };
-        recovery::write_record(storage, &state).await.unwrap();
+        let written = recovery::write_record(storage, &state, &policy).await;
+        written.unwrap();
         recovery::adopt(storage).await.unwrap();
     }
 

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use jiff::Timestamp;
 use pitr_archive::Archive;
-use pitr_failure::{Code, Failure};
+use pitr_failure::{Code, Failure, advice, command};
 use pitr_format::Ts;
 use pitr_foundation::time;
 use pitr_storage::SharedStorage;
@@ -32,11 +32,27 @@ pub async fn store_policy(
     storage: &SharedStorage,
     change: &PolicyChange,
 ) -> Result<KeepPolicy, Failure> {
-    let index = store::update(storage, |index| apply(change, index)).await?;
+    let mut index = store::read(storage).await?;
+    if change.apply(&index.policy) != index.policy {
+        // First, because the policy may differ only because the index was lost.
+        recovery::adopt(storage).await?;
+        index = store::update(storage, |index| apply(change, index)).await?;
+        record_policy(storage, &index).await;
+    }
     if change.needs_confirmation(&index.policy) {
         tracing::warn!("{}", not_shortened(&index.policy));
     }
     Ok(index.policy)
+}
+
+/// A full storage must not prevent a truncation, and the next one tries again.
+async fn record_policy(storage: &SharedStorage, index: &Index) {
+    if let Err(failure) = recovery::record_policy(storage, index).await {
+        tracing::warn!(
+            reason = failure.one_line(),
+            "cannot write the policy to the records of the long-term states, which are needed only if the index is lost"
+        );
+    }
 }
 
 fn apply(change: &PolicyChange, index: &mut Index) -> Result<(), Failure> {
@@ -107,7 +123,8 @@ impl Retention {
 
     fn mark_doubts(&self, index: &mut Index) {
         if !self.is_copy() {
-            self.cut().mark_doubts(index);
+            let findings = self.timeline.archive().catalog().findings();
+            self.cut().mark_doubts(index, findings);
         }
     }
 
@@ -181,8 +198,11 @@ impl Retention {
         for state in &index.states {
             let known = adopted.state(&state.folder);
             if known.is_some_and(|known| known.doubt != state.doubt) {
-                recovery::write_record(storage, state).await?;
+                recovery::write_record(storage, state, &index.policy).await?;
             }
+        }
+        if !self.is_copy() {
+            record_policy(storage, &index).await;
         }
 
         let (due, temp_dir) = (self.due(&index)?, self.temp_dir());
@@ -194,10 +214,7 @@ impl Retention {
                     let reason = other.one_line();
                     tracing::warn!(reason, "the files of an unfinished long-term state remain");
                 }
-                return Err(failure.effect(format!(
-                    "the long-term state of {} was not created, so nothing was removed",
-                    time::line(new.at)
-                )));
+                return Err(not_created(failure, new.at));
             }
         }
 
@@ -228,6 +245,26 @@ impl Retention {
     }
 }
 
+/// Damage that the metadata does not show makes every attempt fail, until it is recorded and the verdict refuses this time.
+fn not_created(failure: Failure, at: Ts) -> Failure {
+    let stop = if failure.action.ends_with('.') {
+        ""
+    } else {
+        "."
+    };
+    let action = advice![
+        &failure.action,
+        stop,
+        " If the state still cannot be created, run ",
+        command!["verify data", Archive],
+        ": it records any damage, and the next truncation then uses the nearest exact time. Do not lower the policy, which \
+         deletes older states"
+    ];
+    let time = time::line(at);
+    let effect = format!("the long-term state of {time} was not created, so nothing was removed");
+    failure.effect(effect).action(action)
+}
+
 fn unconfirmed(stored: &KeepPolicy, storage: &SharedStorage) -> Failure {
     let what = format!("the archive retains more long-term states than requested: {stored}");
     Failure::new(Code::BadArguments, what)
@@ -239,6 +276,7 @@ fn unconfirmed(stored: &KeepPolicy, storage: &SharedStorage) -> Failure {
 #[cfg(test)]
 mod tests {
     use pitr_format::snapshot_meta::SnapshotMeta;
+    use pitr_proto::backup::File;
     use pitr_storage::fault::{FaultPlan, FaultyStorage, When};
     use pitr_timeline::snapshot_folders::{list_path, of_whole, publish};
     use pitr_timeline::states::{STATES_DIR, State, folder_of};
@@ -246,6 +284,7 @@ mod tests {
     use super::*;
     use crate::fixture::{self, open};
     use crate::retention::Keep;
+    use crate::verification::data;
 
     fn ts(date: &str) -> Ts {
         let at: Timestamp = format!("2020-{date}T12:00:00Z").parse().unwrap();
@@ -310,6 +349,69 @@ mod tests {
         assert_eq!(labels(&storage).await, ["2020-03"]);
         assert!(storage.list(&february.folder).await.unwrap().is_empty());
         assert!(store::read(&storage).await.unwrap().retired.is_empty());
+    }
+
+    /// Returns the policy after the loss of the index and a run without flags.
+    async fn recovered_policy(storage: &SharedStorage) -> KeepPolicy {
+        for object in storage.list(store::INDEX_DIR).await.unwrap() {
+            storage.delete(&object.path).await.unwrap();
+        }
+        let timeline = open(storage).await;
+        let expired = Box::pin(expire_without_cut(timeline.archive())).await;
+        expired.unwrap();
+        store::read(storage).await.unwrap().policy
+    }
+
+    #[tokio::test]
+    async fn the_current_policy_survives_the_loss_of_the_index() {
+        let storage = log().await;
+        let planned = plan(&storage, Keep::Since(ts("04-11")), monthly(12, false)).await;
+        Box::pin(planned.carry_out(|| ())).await.unwrap();
+        assert_eq!(recovered_policy(&storage).await.monthly, 12);
+
+        store_policy(&storage, &monthly(84, false)).await.unwrap();
+        assert_eq!(recovered_policy(&storage).await.monthly, 84);
+
+        let planned = plan(&storage, Keep::Everything, monthly(2, true)).await;
+        Box::pin(planned.carry_out(|| ())).await.unwrap();
+        assert_eq!(recovered_policy(&storage).await.monthly, 2);
+        assert_eq!(labels(&storage).await, ["2020-02", "2020-03"]);
+    }
+
+    #[tokio::test]
+    async fn the_advice_for_a_state_that_cannot_be_created_lets_the_truncation_continue() {
+        let storage = log().await;
+        let meta = SnapshotMeta {
+            cluster_id: 7,
+            cluster_version: "8.5.4".to_owned(),
+            ts: ts("02-29"),
+            files: vec![File {
+                name: "1_write.sst".to_owned(),
+                cf: "write".to_owned(),
+                size: 7,
+                ..File::default()
+            }],
+        };
+        let folder = of_whole(meta.ts);
+        let path = format!("{folder}1_write.sst");
+        storage.put(&path, "damaged".into()).await.unwrap();
+        let published = publish(&storage, &folder, &meta, "test", None);
+        published.await.unwrap();
+
+        let planned = plan(&storage, Keep::Since(ts("04-11")), monthly(12, false)).await;
+        let failure = Box::pin(planned.carry_out(|| ())).await.unwrap_err();
+        assert!(failure.action.contains("verify data"), "{failure}");
+
+        let env = open(&storage).await.archive().env().clone();
+        let dir = tempfile::tempdir().unwrap();
+        let checking = data::check_with_key(storage.clone(), None, env, dir.path(), |_| ());
+        assert!(Box::pin(checking).await.unwrap().judge().is_err());
+
+        let planned = plan(&storage, Keep::Since(ts("04-11")), PolicyChange::default()).await;
+        Box::pin(planned.carry_out(|| ())).await.unwrap();
+        let states = store::read(&storage).await.unwrap().states;
+        let times: Vec<_> = states.iter().map(|state| state.at).collect();
+        assert_eq!(times, ["01-30", "02-28", "03-30"].map(ts));
     }
 
     #[tokio::test]
