@@ -1,9 +1,11 @@
 """Long-term states through the commands of the program, on a playground whose clock passes months."""
 
+import json
 import shutil
 import tempfile
 import unittest
 from collections.abc import Iterable
+from typing import Any
 
 from harness.months import MONTH_KEY, STATES_DIR, YEAR, Months, day, last_second, monthly, new_key, size_of, tso
 from harness.parts import Cluster, View, Volume
@@ -14,6 +16,12 @@ from harness.workplace import Workplace
 
 QUARTER = [monthly(1), "audit", monthly(2), monthly(3)]
 RANGES, KEYS_PER_RANGE, VALUE_BYTES = 10, 1000, 200
+
+
+def diff(it: Months, kind: str, *flags: object) -> list[Any]:
+    """Returns the lines of one kind that `diff` prints."""
+    lines = map(json.loads, it.run("diff", *flags, "--json").splitlines())
+    return [line for line in lines if line["kind"] == kind]
 
 
 class WithWorkplace(unittest.TestCase):
@@ -64,7 +72,14 @@ class Reading(WithWorkplace):
             refusal = it.failure(2, *command, "--at", tso(day(3, 10)))
             for part in "PITR1501", february, monthly(3), str(last_second(2)), str(last_second(3)):
                 self.assertIn(part, refusal)
-        self.assertIn("no log of the changes", it.failure(2, "diff", "--since", monthly(1), "--until", february))
+        before = it.expected[monthly(1)]
+        for until, after in (monthly(1), before), (february, expected), ("latest", it.data):
+            lines = diff(it, "key", "--since", monthly(1), "--until", until)
+            changes = [(key, "changed" if key in before else "added") for key in sorted(after) if before.get(key) != after[key]]
+            self.assertEqual([(bytes.fromhex(line["key"]), line["change"]) for line in lines], changes, until)
+        self.assertIn(monthly(3), it.failure(2, "diff", "--since", tso(day(3, 10))))
+        self.assertIn("after its end", it.failure(2, "diff", "--since", february, "--until", monthly(1)))
+        self.assertIn("no log of the changes", it.failure(2, "diff", "--since", monthly(1), "--deleted", "/folder"))
         self.assertIn("audit", it.failure(2, "scan", "--at", "unknown"))
         self.assertIn("only as a long-term state", it.failure(2, "snapshot", "create", "--from-archive", "--at", february))
 
@@ -92,6 +107,29 @@ class Reading(WithWorkplace):
         listing = it.failure(0, "volumes", "ls", "/", "--at", monthly(1))
         self.assertIn("report", listing)
         self.assertIn("only the metadata", listing)
+
+    def test_diff_compares_the_files_of_a_state_with_later_ones(self) -> None:
+        it = Months(self.place)
+        volume = Volume(self.place, it.cluster, "vol")
+        volume.format()
+        volume.webdav(lambda dav: [dav.must("PUT", name, b"old") for name in ("deleted", "rewritten", "same")])
+        it.start_log("vol")
+        it.serve()
+        it.advance_to(day(2, 2))
+        changes = [("DELETE", "deleted"), ("PUT", "rewritten", b"longer"), ("PUT", "added", b"new")]
+        volume.webdav(lambda dav: [dav.must(*request) for request in changes])
+        it.advance_to(day(3, 2))
+        end = it.take_snapshot()
+        it.stop()
+        it.run("log", "truncate", "--until", end, "--keep-monthly", 2, "--yes")
+
+        for until in monthly(2), "latest":
+            files = diff(it, "file", "--since", monthly(1), "--until", until)
+            found = sorted((file["path"], file["change"]) for file in files)
+            self.assertEqual(found, [("/added", "added"), ("/deleted", "deleted"), ("/rewritten", "changed")], until)
+        (deleted,) = diff(it, "file", "--since", monthly(1), "--until", monthly(2), "--path", "/deleted")
+        self.assertEqual(deleted["committed"]["tso"], last_second(2))
+        self.assertIn("latest possible time", it.failure(0, "diff", "--since", monthly(1), "--path", "/added"))
 
 
 class Policy(WithWorkplace):

@@ -14,13 +14,15 @@ use pitr_failure::restore::plan_failure;
 use pitr_failure::{Code, Failure, advice, command};
 use pitr_foundation::ranges::RawRange;
 use pitr_foundation::time::{self, Point};
-use pitr_operations::past::scan::{Entry, Found, Scan};
+use pitr_operations::past::comparison::{self, Comparison, PairScan};
+use pitr_operations::past::scan::{Entry, Found};
 use pitr_operations::past::{Options, PastData};
 use pitr_timeline::recovery_window::ArchiveFacts;
-use pitr_timeline::{Begin, KeySelection, LogSource, Warning, When, assessment};
+use pitr_timeline::{Begin, Choice, KeySelection, LogSource, Warning, assessment};
 use pitr_volume::keys::{Attributes, Kind, Part};
 use pitr_volume::path::VolumePath;
-use pitr_volume::ranges::volume_of;
+use pitr_volume::ranges::{setting_key, volume_of};
+use pitr_volume::setting::Setting;
 
 use self::files::FileChanges;
 use crate::model::tree::Tree;
@@ -68,7 +70,7 @@ pub struct KeyDifference {
     pub change: Change,
     /// The user key.
     pub key: Vec<u8>,
-    /// When it was written last.
+    /// When it was written last; the latest possible time if no log records that.
     pub committed: Ts,
     /// Bytes of its value at the two moments.
     pub bytes: [Option<u64>; 2],
@@ -85,7 +87,7 @@ pub struct FileDifference {
     pub path: VolumePath,
     /// What it is.
     pub kind: Kind,
-    /// When it was written last.
+    /// When it was written last; the latest possible time if no log records that.
     pub committed: Ts,
     /// Its attributes at the two moments.
     pub attributes: [Option<Attributes>; 2],
@@ -100,6 +102,8 @@ pub struct FileDifference {
 /// The changes between two moments of a log.
 pub struct Differences {
     data: PastData,
+    /// The first point in time, if it is a long-term state. `data` then has only the second.
+    earlier: Option<Box<PastData>>,
     /// Sorted ranges that include everything that was written in the interval.
     changed: Vec<EncodedRange>,
     moments: [Ts; 2],
@@ -108,25 +112,21 @@ pub struct Differences {
 
 impl Differences {
     /// Opens the log from a point in time up to that of `source`.
-    pub async fn open(
+    pub async fn open(source: LogSource, from: &Point, options: Options) -> Result<Self, Failure> {
+        let first = choice(&starting_at(&source, from)).await?;
+        Box::pin(Self::open_log(source, first, options)).await
+    }
+
+    async fn open_log(
         mut source: LogSource,
-        from: &Point,
+        first: Choice,
         options: Options,
     ) -> Result<Self, Failure> {
-        let timeline = source.timeline.clone();
         let changed = EncodedRange::of_user_keys(selected_keys(&source));
-        let when = When {
-            point: Some(from.clone()),
-            now: source.when.now,
-        };
-        let first = timeline
-            .choice_for(&when, &source.keys, &source.policy)
-            .await?;
         let from = first.restored;
         if first.is_long_term {
-            let last = timeline.choice_for(&source.when, &source.keys, &source.policy);
-            if last.await?.restored != from {
-                return Err(no_log_from_state(from).at(&timeline.info().uri));
+            if choice(&source).await?.restored != from {
+                return Err(no_log_from_state(from).at(&source.timeline.info().uri));
             }
         } else {
             // Without a snapshot the log has everything, or only the changes were asked for.
@@ -135,10 +135,7 @@ impl Differences {
 
         let data = PastData::open(source, Versions::All, options).await?;
         let to = data.plan().restored;
-        if from > to {
-            let what = "the start of the interval is after its end";
-            return Err(Failure::new(Code::BadTime, what));
-        }
+        check_order(from, to)?;
         let mut warnings = first.warnings;
         warnings.retain(|warning| !data.plan().warnings().contains(warning));
         warnings.extend_from_slice(data.plan().warnings());
@@ -146,7 +143,26 @@ impl Differences {
             warnings,
             changed,
             data,
+            earlier: None,
             moments: [from, to],
+        })
+    }
+
+    /// Opens a long-term state and a later point in time, each by itself.
+    async fn open_states(sources: [LogSource; 2], options: Options) -> Result<Self, Failure> {
+        let changed = EncodedRange::of_user_keys(selected_keys(&sources[1]));
+        let [earlier, data] = comparison::open_states(sources, options).await?;
+        let moments = [earlier.plan().restored, data.plan().restored];
+        check_order(moments[0], moments[1])?;
+        let mut warnings = earlier.plan().warnings().to_vec();
+        warnings.retain(|warning| !data.plan().warnings().contains(warning));
+        warnings.extend_from_slice(data.plan().warnings());
+        Ok(Differences {
+            warnings,
+            changed,
+            data,
+            earlier: Some(Box::new(earlier)),
+            moments,
         })
     }
 
@@ -156,12 +172,14 @@ impl Differences {
         from: &Point,
         options: Options,
     ) -> Result<Self, Failure> {
-        let temp_dir = options.temp_dir.clone();
-        let mut log = Self::open(source.clone(), from, options).await?;
-        if log.data.plan().long_term().is_some() {
-            return Ok(log);
+        let start = starting_at(&source, from);
+        let first = choice(&start).await?;
+        if first.is_long_term {
+            return Box::pin(Self::open_states([start, source], options)).await;
         }
 
+        let temp_dir = options.temp_dir.clone();
+        let mut log = Box::pin(Self::open_log(source.clone(), first, options)).await?;
         let [from, to] = log.moments;
         let window = Window {
             start: Some(from),
@@ -180,7 +198,7 @@ impl Differences {
     }
 
     /// Opens the log for a comparison. If `from` is before the earliest restorable point in time, the comparison starts there. Also
-    /// returns whether it does.
+    /// returns whether it does. `from` may be a long-term state; see [`Comparison::has_log`].
     pub async fn open_from_earliest(
         source: LogSource,
         from: &Point,
@@ -194,7 +212,9 @@ impl Differences {
             }
             opened => return opened.map(|differences| (differences, false)),
         };
-        if source.is_before_log().await? {
+        // With long-term states, the log is not the earliest data: a time between them is refused, and the error names the nearest.
+        let is_from_state = starting_at(&source, from).is_before_log().await?;
+        if is_from_state || source.is_before_log().await? {
             return Err(refusal);
         }
         let asked = from.resolve(source.when.now, None).unwrap_or(Ts::MAX);
@@ -216,9 +236,26 @@ impl Differences {
         self.moments
     }
 
-    /// What is read. It has every moment from the first to the second.
+    /// What is read. It has every moment from the first to the second, unless the [comparison](Differences::comparison) has no log.
     pub fn data(&self) -> &PastData {
         &self.data
+    }
+
+    /// The two points in time, and where each is read.
+    pub fn comparison(&self) -> Comparison<'_> {
+        Comparison {
+            data: [self.earlier.as_deref().unwrap_or(&self.data), &self.data],
+            times: self.moments,
+        }
+    }
+
+    /// Runs something that reads at both points in time.
+    pub async fn while_read<T>(&self, reader: impl Future<Output = T>) -> T {
+        let reading = Box::pin(self.data.while_read(reader));
+        match &self.earlier {
+            Some(earlier) => Box::pin(earlier.while_read(reading)).await,
+            None => reading.await,
+        }
     }
 
     pub(crate) fn changed_ranges(&self) -> Vec<EncodedRange> {
@@ -228,14 +265,61 @@ impl Differences {
     /// Reads the differences, in the order of the keys.
     pub fn read(&self, detail: Detail) -> DifferenceReader<'_> {
         DifferenceReader {
-            data: &self.data,
-            scan: Some(self.data.changes(self.changed_ranges(), self.moments)),
-            moments: self.moments,
+            comparison: self.comparison(),
+            scan: Some(self.comparison().changes(self.changed_ranges())),
             detail,
             volume: None,
             files: Vec::new(),
         }
     }
+}
+
+fn starting_at(source: &LogSource, from: &Point) -> LogSource {
+    let mut start = source.clone();
+    start.when.point = Some(from.clone());
+    start
+}
+
+async fn choice(source: &LogSource) -> Result<Choice, Failure> {
+    let timeline = &source.timeline;
+    timeline
+        .choice_for(&source.when, &source.keys, &source.policy)
+        .await
+}
+
+fn check_order(from: Ts, to: Ts) -> Result<(), Failure> {
+    if from > to {
+        let what = "the start of the interval is after its end";
+        return Err(Failure::new(Code::BadTime, what));
+    }
+    Ok(())
+}
+
+/// Returns a volume at each of the two points in time.
+pub fn trees<'a>(comparison: Comparison<'a>, volume: &str) -> [Tree<'a>; 2] {
+    [0, 1].map(|side| Tree::new(comparison.data[side], volume, comparison.times[side]))
+}
+
+/// A volume that was formatted again reuses the numbers of inodes and slices, so unrelated files would seem moved or unchanged.
+async fn refuse_replaced(comparison: Comparison<'_>, volume: &str) -> Result<(), Failure> {
+    let (key, mut uuids) = (setting_key(volume), BTreeSet::new());
+    for (data, at) in comparison.data.into_iter().zip(comparison.times) {
+        let value = data.get(&key, at).await?.and_then(|found| found.value);
+        let setting = value.and_then(|value| Setting::parse(&value).ok());
+        uuids.extend(setting.map(|setting| setting.uuid));
+    }
+    if uuids.len() < 2 {
+        return Ok(());
+    }
+
+    let [from, to] = comparison.times.map(time::line);
+    let what = format!("the volume {volume:?} was formatted again between {from} and {to}");
+    Err(Failure::new(Code::VolumeReplaced, what)
+        .effect("its files cannot be compared")
+        .action(advice![
+            "add `--by-key` to compare the keys, or list the files of each point in time with ",
+            command!["volumes ls", "--at TIME", Archive]
+        ]))
 }
 
 /// Its code is not that of a time outside the log, for which a comparison would start later.
@@ -245,11 +329,8 @@ fn no_log_from_state(at: Ts) -> Failure {
         time::line(at)
     );
     Failure::new(Code::BadTime, what).action(advice![
-        "read each point in time by itself with `--at`, and compare the results: ",
-        command!["scan", Archive],
-        " lists keys, and ",
-        command!["volumes ls", Archive],
-        " lists files"
+        "read the state by itself with `--at`, or compare it with a later point in time: ",
+        command!["diff", "--since STATE", Archive]
     ])
 }
 
@@ -327,10 +408,9 @@ fn join(mut ranges: Vec<EncodedRange>) -> Vec<EncodedRange> {
 
 /// Reads differences; see [`Differences::read`].
 pub struct DifferenceReader<'a> {
-    data: &'a PastData,
+    comparison: Comparison<'a>,
     /// `None` at the end.
-    scan: Option<Scan<'a, 2>>,
-    moments: [Ts; 2],
+    scan: Option<PairScan<'a>>,
     detail: Detail,
     /// What the last key begins with, and whether that is a volume.
     volume: Option<(String, bool)>,
@@ -383,12 +463,15 @@ impl DifferenceReader<'_> {
             return Ok(*is_volume);
         }
         self.end_volume(to).await?;
-        let is_volume = Tree::new(self.data, volume, self.moments[1])
-            .exists()
-            .await?;
+        let [before, after] = trees(self.comparison, volume);
+        let mut is_volume = after.exists().await?;
+        // The log lacks the destruction of a volume, but two states show it.
+        if !self.comparison.has_log() && before.exists().await? {
+            refuse_replaced(self.comparison, volume).await?;
+            is_volume = true;
+        }
         if is_volume {
-            self.files
-                .push(FileChanges::new(self.data, volume, self.moments));
+            self.files.push(FileChanges::new(self.comparison, volume));
         }
         self.volume = Some((volume.to_owned(), is_volume));
         Ok(is_volume)

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use pitr_failure::{Exit, Failure, advice, command};
+use pitr_failure::{Code, Exit, Failure, advice, command};
 use pitr_foundation::time;
 use pitr_juicefs::bursts::{self, Burst, Deletions, Removal};
 use pitr_juicefs::diff::{Change, Detail, Difference, Differences};
@@ -96,7 +96,8 @@ pub(super) struct Key {
     key: String,
     #[serde(skip)]
     readable_key: String,
-    /// Time of the last write.
+    /// Time of the last write. In a comparison with a long-term state, the time of a deletion is not known: this is then the latest
+    /// possible time, the end of the comparison.
     committed: time::Shown,
     /// Bytes of its value before; null if there was none.
     bytes_before: Option<u64>,
@@ -115,7 +116,8 @@ pub(super) struct File {
     path: String,
     /// Type of file.
     file_type: FileType,
-    /// Time of the last write.
+    /// Time of the last write. In a comparison with a long-term state, the time of a deletion or a move is not known: this is then the latest
+    /// possible time, usually the end of the comparison.
     committed: time::Shown,
     /// The new path, if it was moved.
     moved_to: Option<String>,
@@ -273,6 +275,14 @@ pub async fn run(args: Args) -> Outcome {
             time::line(differences.moments()[0])
         ));
     }
+    if !differences.comparison().has_log() {
+        if args.deleted.is_some() {
+            return Err(no_log_for_deleted(&differences));
+        }
+        output::say(
+            "note: `--since` is a long-term state, so two full states are compared; deletions and moves are shown with their latest possible time",
+        );
+    }
     output::warn_of(differences.warnings());
     let mut out = Lines::new(args.output.json);
     match &args.deleted {
@@ -280,6 +290,18 @@ pub async fn run(args: Args) -> Outcome {
         None => show(&args, &differences, &mut out).await?,
     }
     Ok(Exit::Ok)
+}
+
+fn no_log_for_deleted(differences: &Differences) -> Failure {
+    let from = time::line(differences.moments()[0]);
+    let what = format!(
+        "`--deleted` needs the log, but {from} is a long-term state, and the archive has no log of the changes after it"
+    );
+    Failure::new(Code::BadTime, what).action(advice![
+        "replace `--deleted` with `--path` to list what is missing; ",
+        command!["volumes recover", "PATH --at STATE --to DIR", Archive],
+        " copies it from the state"
+    ])
 }
 
 async fn show(args: &Args, differences: &Differences, out: &mut Lines) -> Result<(), Failure> {
@@ -323,7 +345,7 @@ async fn show(args: &Args, differences: &Differences, out: &mut Lines) -> Result
         }
         print_sorted(&mut files, out)
     };
-    differences.data().while_read(reading).await?;
+    differences.while_read(reading).await?;
     out.print(&Line::Total(total))
 }
 

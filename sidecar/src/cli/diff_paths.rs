@@ -1,10 +1,9 @@
 //! The paths of `diff`: what `--path` selects in each volume, and how paths are printed.
 
 use pitr_failure::{Code, Failure};
-use pitr_juicefs::diff::{Differences, FileDifference};
+use pitr_juicefs::diff::{Differences, FileDifference, trees};
 use pitr_juicefs::model::lookup::LastLink;
 use pitr_juicefs::model::spelling::Speller;
-use pitr_juicefs::model::tree::Tree;
 use pitr_volume::path::VolumePath;
 
 use super::volume_args::say_notes;
@@ -14,7 +13,8 @@ pub(super) struct VolumePaths<'a> {
     pub volume: String,
     /// What `--path` stands for; the root without it.
     selected: Vec<VolumePath>,
-    speller: Speller<'a>,
+    /// One for the log, or one for each state.
+    spellers: Vec<Speller<'a>>,
 }
 
 impl<'a> VolumePaths<'a> {
@@ -24,20 +24,29 @@ impl<'a> VolumePaths<'a> {
         typed: Option<&VolumePath>,
     ) -> Result<Self, Failure> {
         let [from, to] = log.moments();
-        let tree = Tree::new(log.data(), volume, from);
+        let [before, after] = trees(log.comparison(), volume);
+        let periods = if log.comparison().has_log() {
+            vec![(before, to)]
+        } else {
+            vec![(before, from), (after, to)]
+        };
         let typed = typed.cloned().unwrap_or_default();
         let (mut selected, mut notes) = (Vec::new(), Vec::new());
-        // Both a link and its target may have changed.
-        for last in [LastLink::Keep, LastLink::Follow] {
-            match tree.stored_paths(&typed, last, to).await {
-                Ok((paths, more)) => {
-                    selected.extend(paths);
-                    notes.extend(more);
+        let mut spellers = Vec::new();
+        for (tree, until) in periods {
+            // Both a link and its target may have changed.
+            for last in [LastLink::Keep, LastLink::Follow] {
+                match tree.stored_paths(&typed, last, until).await {
+                    Ok((paths, more)) => {
+                        selected.extend(paths);
+                        notes.extend(more);
+                    }
+                    // Another volume may have the path.
+                    Err(failure) if failure.code == Code::KeyNotInLog => notes.push(failure.what),
+                    Err(failure) => return Err(failure),
                 }
-                // Another volume may have the path.
-                Err(failure) if failure.code == Code::KeyNotInLog => notes.push(failure.what),
-                Err(failure) => return Err(failure),
             }
+            spellers.push(tree.speller(until));
         }
         notes.sort();
         notes.dedup();
@@ -45,7 +54,7 @@ impl<'a> VolumePaths<'a> {
         Ok(VolumePaths {
             volume: volume.to_owned(),
             selected,
-            speller: tree.speller(to),
+            spellers,
         })
     }
 
@@ -58,10 +67,19 @@ impl<'a> VolumePaths<'a> {
             return Ok(None);
         }
         let moved_to = match &file.moved_to {
-            Some(path) => Some(self.speller.text(path).await?),
+            Some(path) => Some(self.text(path).await?),
             None => None,
         };
-        Ok(Some((self.speller.text(&file.path).await?, moved_to)))
+        Ok(Some((self.text(&file.path).await?, moved_to)))
+    }
+
+    /// Returns the text with the most escapes, because a name may look like one in the other state.
+    async fn text(&mut self, path: &VolumePath) -> Result<String, Failure> {
+        let mut longest = String::new();
+        for speller in &mut self.spellers {
+            longest = std::cmp::max_by_key(longest, speller.text(path).await?, String::len);
+        }
+        Ok(longest)
     }
 }
 

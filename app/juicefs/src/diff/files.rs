@@ -8,20 +8,18 @@ use std::rc::Rc;
 
 use pitr_failure::Failure;
 use pitr_format::Ts;
-use pitr_operations::past::PastData;
-use pitr_operations::past::scan::{Entry, Scan};
+use pitr_operations::past::comparison::{Comparison, PairScan};
+use pitr_operations::past::scan::Entry;
 use pitr_volume::keys::{self, Attributes, Key, Kind, Part, TRASH_INODE};
 use pitr_volume::path::VolumePath;
 
-use super::{Change, Difference, FileDifference, newest, values};
+use super::{Change, Difference, FileDifference, newest, trees, values};
 use crate::model::names::{Name, Names};
-use crate::model::tree::Tree;
 
 /// Compares one volume at two points in time.
 pub(super) struct FileChanges<'a> {
-    data: &'a PastData,
+    comparison: Comparison<'a>,
     volume: String,
-    times: [Ts; 2],
     names: [Names<'a>; 2],
     /// The inode whose keys are being read.
     inode: Option<ChangedInode>,
@@ -29,7 +27,7 @@ pub(super) struct FileChanges<'a> {
     renames: HashMap<u64, Rc<Renames>>,
     /// Folders that have entered or left the tree with names in them: from the trash, or as a clone. Their keys may be unchanged.
     pending: Vec<u64>,
-    pending_scan: Option<Scan<'a, 2>>,
+    pending_scan: Option<PairScan<'a>>,
 }
 
 /// What changed in the keys of an inode, which are adjacent.
@@ -57,12 +55,11 @@ struct Occupant {
 }
 
 impl<'a> FileChanges<'a> {
-    pub fn new(data: &'a PastData, volume: &str, times: [Ts; 2]) -> Self {
+    pub fn new(comparison: Comparison<'a>, volume: &str) -> Self {
         FileChanges {
-            data,
+            comparison,
             volume: volume.to_owned(),
-            times,
-            names: times.map(|at| Names::new(Tree::new(data, volume, at))),
+            names: trees(comparison, volume).map(Names::new),
             inode: None,
             renames: HashMap::new(),
             pending: Vec::new(),
@@ -101,7 +98,7 @@ impl<'a> FileChanges<'a> {
                     .drain(..)
                     .map(|folder| keys::entry_range(&self.volume, folder))
                     .collect();
-                self.data.scan_with_later(&ranges, self.times)
+                self.comparison.scan(&ranges)
             }
         };
         if let Some(mut entries) = scan.next().await? {
@@ -220,14 +217,16 @@ impl<'a> FileChanges<'a> {
         Ok(())
     }
 
-    /// Returns the first commit to a key in the interval, given the last one.
+    /// Returns the first commit to a key in the interval, given the last one. Without a log, only that one is known.
     async fn first_change(&self, key: &[u8], mut committed: Ts) -> Result<Ts, Failure> {
-        while let Some(Some(earlier)) = self
-            .data
+        if !self.comparison.has_log() {
+            return Ok(committed);
+        }
+        while let Some(Some(earlier)) = self.comparison.data[0]
             .get_many(vec![(key.to_vec(), committed.prev())])
             .await?
             .pop()
-            && earlier.committed > self.times[0]
+            && earlier.committed > self.comparison.times[0]
         {
             committed = earlier.committed;
         }

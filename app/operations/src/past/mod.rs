@@ -6,8 +6,10 @@
 //! | [`view`] | a read-only cluster of a moment, for clients of TiKV |
 //! | [`staged_view`] | a read-only cluster with only the keys that its owner stages |
 //! | [`scan`] | keys and values of one moment or two |
+//! | [`comparison`] | keys at two points in time, with or without the log between them |
 //! | [`history`] | every version of a key |
 
+pub mod comparison;
 pub mod history;
 mod index_cache;
 mod partition_cache;
