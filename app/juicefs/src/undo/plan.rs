@@ -168,7 +168,9 @@ impl Extended {
 pub(super) struct Reset {
     /// Where it may be, unless it is a folder.
     pub slots: Vec<Slot>,
+    /// Its inode identifies the live file.
     pub from: Stamp,
+    /// Its inode may be that of the archive, which differs if another undo has restored the file.
     pub to: Stamp,
     pub extended: Vec<Extended>,
 }
@@ -220,6 +222,7 @@ impl Task {
                 let Reset {
                     from, to, extended, ..
                 } = &mut **reset;
+                to.inode = from.inode;
                 mem::swap(from, to);
                 for Extended { from, to, .. } in extended {
                     mem::swap(from, to);
