@@ -328,7 +328,7 @@ is_extended.then(|| Warning::StaleCheckpoint("the newest checkpoint is missing, 
     /// Reads the metadata of the log, and refuses gaps that the policy does not accept.
     pub async fn check(mut self) -> Result<CheckedState, Failure> {
         let (fallback, replacement) = (self.fallback.take(), self.replacement.take());
-        let checked = match (self.check_chosen().await, fallback) {
+        let checked = match (Box::pin(self.check_chosen()).await, fallback) {
             (Err(refusal), Some(fallback)) => {
                 let checking = async { fallback.choose().await?.check_chosen().await };
                 Box::pin(checking).await.or(Err(refusal))
@@ -346,11 +346,9 @@ is_extended.then(|| Warning::StaleCheckpoint("the newest checkpoint is missing, 
 
     async fn check_chosen(mut self) -> Result<CheckedState, Failure> {
         let planned = self.planned.take();
-        let (slices, log) = self
-            .origin
-            .watch
-            .explained(self.plan(planned).await)
-            .await?;
+        // On the heap, because each caller's frame would otherwise hold a copy of this large future.
+        let plan = Box::pin(self.plan(planned)).await;
+        let (slices, log) = self.origin.watch.explained(plan).await?;
         if let Err(missing) = log.completeness.require() {
             let refusal = self.origin.watch.explain(missing.clone()).await;
             // Beyond the checkpoint, a running log may still fill a hole.

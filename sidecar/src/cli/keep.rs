@@ -53,7 +53,7 @@ pub struct Args {
     /// Retain only this point in time, as a long-term state, and not the log after it. The state is created now.
     #[arg(long, requires = "name")]
     only: bool,
-    /// Date from which the name no longer retains the state. Default: never.
+    /// Last day on which the name retains the state, or a point in time. Default: no limit.
     #[arg(long, value_name = "DATE", requires = "only")]
     expires: Option<String>,
     #[command(flatten)]
@@ -175,7 +175,12 @@ async fn time_of(timeline: &Timeline, args: &Args) -> Result<Ts, Failure> {
 }
 
 fn expiry(text: Option<&str>, now: Ts) -> Result<Option<Ts>, Failure> {
-    let Some(point) = optional_end(text)? else {
+    // Other flags refuse a date alone, because it names no point in time.
+    let end_of_day = text
+        .filter(|text| text.len() == "2040-01-01".len())
+        .and_then(|text| text.parse::<jiff::civil::Date>().ok())
+        .map(|date| format!("{date} 23:59:59"));
+    let Some(point) = optional_end(end_of_day.as_deref().or(text))? else {
         return Ok(None);
     };
     match point.resolve(now, None) {

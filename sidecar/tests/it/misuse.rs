@@ -120,9 +120,9 @@ fn values_of_a_wrong_form_are_refused_before_anything_is_asked() {
         (
             "--at",
             &[
-                "tomorrow",
+                // A single word may be the name of a point in time.
+                "next week",
                 "-1parsec",
-                "noon",
                 "-10",
                 "2026-13-01T00:00:00Z",
                 "18446744073709551616",
@@ -130,7 +130,7 @@ fn values_of_a_wrong_form_are_refused_before_anything_is_asked() {
             ][..],
         ),
         ("--start-ts", &["noon", "2026-01-01"]),
-        ("--since", &["noon"]),
+        ("--since", &["at noon"]),
         ("--until", &["1e9"]),
         ("--range", &["zz", "61", "61:6", "62:61", "61:61", ""]),
         ("--memory", &["512", "lots", "-1MiB", "99999999999GiB"]),

@@ -960,6 +960,9 @@ mod tests {
         config.storage.url = Some("local:///backup".to_owned().into());
         config.task_name = Some("daily".to_owned());
         config.retention = Some(Span::from_secs(DAY_SECS));
+        (config.keep_weekly, config.keep_monthly, config.keep_yearly) =
+            (Some(4), Some(12), Some(7));
+        config.keep_timezone = Some("UTC".to_owned());
         config.copy.url = Some("local:///copy".to_owned().into());
         config.copy.retention = config.retention;
         config.copy.rate_limit = Some("1MiB".parse().unwrap());
