@@ -3,6 +3,8 @@
 
 use std::process::Command;
 
+use pitr_timeline::states::names::is_name;
+
 use crate::command::{Ran, fits};
 
 fn run(args: &[&str]) -> Ran {
@@ -120,9 +122,10 @@ fn values_of_a_wrong_form_are_refused_before_anything_is_asked() {
         (
             "--at",
             &[
-                // A single word may be the name of a point in time.
+                "tomorrow",
                 "next week",
                 "-1parsec",
+                "noon",
                 "-10",
                 "2026-13-01T00:00:00Z",
                 "18446744073709551616",
@@ -130,7 +133,7 @@ fn values_of_a_wrong_form_are_refused_before_anything_is_asked() {
             ][..],
         ),
         ("--start-ts", &["noon", "2026-01-01"]),
-        ("--since", &["at noon"]),
+        ("--since", &["noon"]),
         ("--until", &["1e9"]),
         ("--range", &["zz", "61", "61:6", "62:61", "61:61", ""]),
         ("--memory", &["512", "lots", "-1MiB", "99999999999GiB"]),
@@ -149,6 +152,10 @@ fn values_of_a_wrong_form_are_refused_before_anything_is_asked() {
         assert!(!with.is_empty(), "no verb has {flag}");
         for (words, _) in with {
             for value in values {
+                // Only the standby knows the archive that may have this name.
+                if words.join(" ") == "standby promote" && flag == "--at" && is_name(value) {
+                    continue;
+                }
                 let mut more = needed(words);
                 let joined = format!("{flag}={value}");
                 more.push(&joined);
