@@ -2,17 +2,18 @@
 
 import json
 import shutil
+import signal
 import tempfile
 import unittest
 from collections.abc import Iterable
 from typing import Any
 
-from harness.months import MONTH_KEY, STATES_DIR, YEAR, Months, day, last_second, monthly, new_key, size_of, tso
+from harness.months import CURRENT, MONTH_KEY, STATES_DIR, YEAR, Months, day, last_second, monthly, new_key, size_of, tso
 from harness.parts import Cluster, View, Volume
 from harness.polling import read_all
 from harness.releases import KEY_PREFIX
 from harness.txn_client import TxnClient
-from harness.workplace import Workplace
+from harness.workplace import JUICEFS, START_SECONDS, Workplace
 
 QUARTER = [monthly(1), "audit", monthly(2), monthly(3)]
 RANGES, KEYS_PER_RANGE, VALUE_BYTES = 10, 1000, 200
@@ -108,6 +109,13 @@ class Reading(WithWorkplace):
         self.assertIn("report", listing)
         self.assertIn("only the metadata", listing)
 
+        recovered = self.place.path("recovered")
+        # The clock of the cluster is years behind that of the bucket.
+        flags = "--juicefs", JUICEFS, "--accept-newer-objects"
+        printed = it.failure(0, "volumes", "recover", "/report", "--to", recovered, "--at", monthly(1), *flags)
+        self.assertEqual((recovered / "report").read_bytes(), b"contents")
+        self.assertNotIn("cannot be read", printed)
+
     def test_diff_compares_the_files_of_a_state_with_later_ones(self) -> None:
         it = Months(self.place)
         volume = Volume(self.place, it.cluster, "vol")
@@ -183,7 +191,9 @@ class Protection(WithWorkplace):
         content = bytearray(shared.read_bytes())
         content[len(content) // 2] ^= 1
         shared.write_bytes(content)
-        self.assertIn(shared.name, it.failure(20, "verify", "data"))
+        printed = it.failure(20, "verify", "data")
+        self.assertIn(shared.name, printed)
+        self.assertNotIn("snapshot create", printed)
         self.assertEqual([shared.name in state.get("problem", "") for state in it.report()["states"]], [True] * len(QUARTER))
         self.assertIn(shared.name, it.failure(20, "verify", "restore", "--at", monthly(3)))
 
@@ -195,6 +205,49 @@ class Protection(WithWorkplace):
         it.run("archive", "repair", "--from", copy)
         self.assert_states(it, QUARTER)
         it.run("verify", "data")
+
+    def test_the_states_outlast_their_index_without_a_copy(self) -> None:
+        it = Months(self.place)
+        it.keep_a_quarter()
+        it.run("keep", "pinned")
+        index = it.archive / STATES_DIR / "index"
+        for file in index.iterdir():
+            file.write_text("damaged")
+        self.assertIn("pinned was released", it.failure(20, "release", "pinned"))
+        for command in ("keep",), ("verify", "data"):
+            self.assertIn(f"move the folder `{STATES_DIR}/index/`", it.failure(20, *command))
+
+        index.rename(self.place.path("index"))
+        self.assert_states(it, QUARTER)
+        printed = it.failure(0, "verify", "data")
+        self.assertEqual(printed.count("long-term state: "), len(QUARTER))
+        self.assertIn("index of the long-term states is missing", printed)
+        copy = f"local://{self.place.path('copy')}"
+        it.run("archive", "copy", "--to", copy)
+        self.assert_states(it, QUARTER, copy)
+        self.assertFalse(index.exists(), "readers write no index")
+
+        self.assertIn("already the name", it.failure(11, "keep", "audit", "--only"))
+        self.assertTrue(index.exists())
+        self.assert_states(it, QUARTER)
+
+    def test_a_creation_that_another_one_overtakes_uses_its_state(self) -> None:
+        it = Months(self.place)
+        it.log_a_quarter()
+        slow = self.place.spawn("slow", CURRENT, "keep", "slow", "--only", "--at", it.audit_at, "-s", it.url)
+        # No sleep: the files are read back at once. The result is the same wherever it stops.
+        while slow.poll() is None and not any(it.archive.glob(f"{STATES_DIR}/*/*/*.sst")):
+            pass
+        slow.send_signal(signal.SIGSTOP)
+        try:
+            it.run("keep", "audit", "--only", "--at", it.audit_at)
+            it.run("log", "truncate", "--keep-monthly", 1, "--yes")
+        finally:
+            slow.send_signal(signal.SIGCONT)
+
+        self.assertEqual(slow.wait(START_SECONDS), 0, self.place.path("slow.log").read_text())
+        self.assertEqual(it.names(), ["audit", "slow"])
+        self.assertEqual(it.scan("slow"), it.expected["audit"])
 
     def test_the_states_are_encrypted_and_a_rotated_key_opens_them(self) -> None:
         old, new = new_key(self.place, "old.key"), new_key(self.place, "new.key")

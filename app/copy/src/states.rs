@@ -42,8 +42,14 @@ pub(crate) struct Pass {
 
 /// Copies the states that the copy lacks and would retain. `is_full`: also checks those that it has.
 pub(crate) async fn copy_all(transfer: &Transfer, is_full: bool) -> Result<Pass, Failure> {
-    let (source, mut pass) = (store::read(&transfer.from).await?, Pass::default());
-    if source.generation == 0 {
+    // Looking for the states of a lost index takes another request.
+    let source = if is_full {
+        recovery::read(&transfer.from).await?
+    } else {
+        store::read(&transfer.from).await?
+    };
+    let mut pass = Pass::default();
+    if source.generation == 0 && source.states.is_empty() {
         return Ok(pass);
     }
     let pair = destination::prepare(transfer, false, Depth::Recent).await?;
@@ -116,7 +122,10 @@ pub(crate) fn missing(
 
 /// Returns whether retention has not deleted a state meanwhile.
 pub(crate) async fn exists(storage: &SharedStorage, state: &State) -> Result<bool, Failure> {
-    Ok(store::read(storage).await?.state(&state.folder).is_some())
+    Ok(recovery::read(storage)
+        .await?
+        .state(&state.folder)
+        .is_some())
 }
 
 /// Copies a state and enters it. The caller checks its files afterwards, because a truncation may have been deleting shared ones.

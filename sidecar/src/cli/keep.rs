@@ -12,7 +12,7 @@ use pitr_restore_worker::Progress;
 use pitr_storage::SharedStorage;
 use pitr_timeline::holds::{self, Hold};
 use pitr_timeline::states::report::CONTENTS_NOTICE;
-use pitr_timeline::states::{Name, StateReport, StatesReport, store, with_tso};
+use pitr_timeline::states::{Name, StateReport, StatesReport, recovery, with_tso};
 use pitr_timeline::{Timeline, When, resolve};
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -115,7 +115,7 @@ async fn pin(args: &Args, name: &str) -> Outcome {
     let archive = Archive::open(storage, Env::default()).await?;
     let at = time_of(&Timeline::of(archive.clone()).await?, args).await?;
 
-    let index = store::read(archive.storage()).await?;
+    let index = recovery::read(archive.storage()).await?;
     let mut names = index.states.iter().flat_map(|state| &state.names);
     let mut periods = index.states.iter().flat_map(|state| &state.periods);
     if names.any(|it| it.name == name) || periods.any(|it| it.name() == name) {
@@ -208,7 +208,8 @@ pub async fn release(args: ReleaseArgs) -> Outcome {
         released => released?,
     }
     let text = |remaining: &Report| format!("released {}\n{}", args.name, remaining.text());
-    show(archive.storage(), args.output, text).await
+    let shown = show(archive.storage(), args.output, text).await;
+    shown.map_err(|failure| failure.effect(format!("{} was released", args.name)))
 }
 
 async fn show(
@@ -228,7 +229,7 @@ async fn show(
 
 /// Reads the long-term states for a report; `None` if there is nothing to show.
 pub(super) async fn long_term(archive: &Archive) -> Result<Option<StatesReport>, Failure> {
-    let index = store::read(archive.storage()).await?;
+    let index = recovery::read(archive.storage()).await?;
     let report = StatesReport::of(archive, &index, time::local_now());
     Ok((!report.is_empty()).then_some(report))
 }

@@ -1,6 +1,6 @@
 //! Finds the volume of a recovery, and opens its log once for all paths.
 
-use pitr_failure::Failure;
+use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
 use pitr_foundation::juicefs::range_of;
 use pitr_foundation::time::Point;
@@ -99,8 +99,14 @@ pub(super) async fn open(
                 ..source.clone()
             })
             .await?;
+            // The code of a long-term state, after which an intact archive has no log.
+            let cause = if later.code == Code::BadTime {
+                "no log follows that time"
+            } else {
+                "the archive cannot be read to its end"
+            };
             events(Event::Warning(&format!(
-                "the archive cannot be read to its end, so the settings of that time are used: {}",
+                "{cause}, so the settings of that time are used: {}",
                 later.what
             )));
             log

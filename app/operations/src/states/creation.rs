@@ -15,7 +15,7 @@ use pitr_foundation::{json, time};
 use pitr_restore_worker::Progress;
 use pitr_timeline::snapshot_folders::{self, list_path};
 use pitr_timeline::snapshot_head::Head;
-use pitr_timeline::states::{Index, State, damage, new_folder, open, store};
+use pitr_timeline::states::{Index, State, damage, new_folder, open, recovery, store};
 use pitr_timeline::{CheckedState, LogSource, Timeline, When, summary};
 
 use super::files::{self, Shareable, StateFiles};
@@ -66,7 +66,7 @@ impl Creation<'_> {
     /// Returns `None` if the states have changed, so that it has to begin again.
     async fn attempt(&self) -> Result<Option<State>, Failure> {
         let archive = self.timeline.archive();
-        let before = store::read(archive.storage()).await?;
+        let before = recovery::read_for_change(archive.storage()).await?;
         self.new.check_name(archive, &before).await?;
 
         let (folder, after) = match self.named_before_the_log(&before) {
@@ -116,10 +116,22 @@ impl Creation<'_> {
             };
 
             self.abandon(&folder).await;
+            if self.is_superseded(&folder).await {
+                return Ok(None);
+            }
             let explained = plan.explain(failure).await;
             plan = source.reopen(plan, explained).await?;
             self.require_exact(&plan)?;
         }
+    }
+
+    /// Whether another process has created this state meanwhile. A truncation then deletes `folder`, which looks like damage.
+    async fn is_superseded(&self, folder: &str) -> bool {
+        let Ok(index) = store::read(self.timeline.storage()).await else {
+            return false;
+        };
+        let states = self.usable_states(&index);
+        (states.iter()).any(|state| state.at == self.new.at && state.folder != folder)
     }
 
     fn require_exact(&self, plan: &CheckedState) -> Result<(), Failure> {

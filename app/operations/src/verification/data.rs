@@ -7,7 +7,7 @@ use pitr_archive::inventory::gaps::last_dependent_commit;
 use pitr_archive::open::meta_paths;
 use pitr_archive::verify::{VerifyOptions, VerifyReport, verify_objects_with_progress};
 use pitr_archive::{Archive, ArchiveError, Damage, Env};
-use pitr_failure::{Code, Failure, NextCommand, advice};
+use pitr_failure::{Advice, Code, Failure, NextCommand, advice};
 use pitr_format::Ts;
 use pitr_format::catalog::{CATALOG_DIR, DamagedObject, MAX_DAMAGED_OBJECTS};
 use pitr_format::cipher::DataKey;
@@ -20,6 +20,7 @@ use pitr_timeline::assessment::{self, Assessment, Content};
 use pitr_timeline::meanwhile::Watch;
 use pitr_timeline::repair::{close_filled_gaps, repair};
 use pitr_timeline::states::store::{self, INDEX_DIR};
+use pitr_timeline::states::{folder_of, recovery};
 use pitr_timeline::{Timeline, base, latest};
 
 use super::long_term::{self, StateFindings};
@@ -80,14 +81,26 @@ impl DataCheck {
         Err(Failure::new(Code::ArchiveDamaged, what)
             .at(format!("{} in {}", first.object, self.storage))
             .effect("a restore that needs the object will fail")
-            .action(advice![
-                "recover the object with ",
-                NextCommand::archive_repair(),
-                ". Without a copy, run ",
-                NextCommand::snapshot_create(),
-                ": later times do not need the object"
-            ]))
+            .action(advice_for(&first.object)))
     }
+}
+
+/// A new snapshot replaces no object of a long-term state.
+fn advice_for(object: &str) -> Advice {
+    if object == INDEX_DIR {
+        return store::rebuild_advice();
+    }
+    let repair = advice!["recover the object with ", NextCommand::archive_repair()];
+    if folder_of(object).is_some() {
+        return repair
+            .then(" or from an older version of the bucket. Only long-term states need it");
+    }
+    advice![
+        repair,
+        ". Without a copy, run ",
+        NextCommand::snapshot_create(),
+        ": later times do not need the object"
+    ]
 }
 
 /// Whether a storage that cannot be opened as an archive holds a snapshot. The head of an encrypted one looks like damage.
@@ -197,15 +210,25 @@ pub async fn check_with_key(
     let is_log_sound = checked.found.is_sound();
     checked.found.problems.extend(of_snapshots);
     let of_states = |done, total| progress(Stage::LongTerm(done, total));
-    let states = match store::read(&storage).await {
+    let states = match recovery::read(&storage).await {
         Err(failure) if failure.code == Code::ArchiveDamaged => {
             let damage = Damage::new(INDEX_DIR, failure.what);
             checked.found.problems.push(damage);
             StateFindings::default()
         }
         index => {
-            let states = index?.states;
-            Box::pin(long_term::check(&timeline, &states, temp_dir, &of_states)).await?
+            let index = index?;
+            if recovery::is_lost(&index) {
+                let warning = "the index of the long-term states is missing; the next truncation rebuilds it from their records";
+                checked.found.warnings.push(warning.to_owned());
+            }
+            Box::pin(long_term::check(
+                &timeline,
+                &index.states,
+                temp_dir,
+                &of_states,
+            ))
+            .await?
         }
     };
     checked.long_term = states.states();

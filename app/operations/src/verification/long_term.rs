@@ -100,7 +100,7 @@ pub(crate) async fn check(
         checked.push((state.clone(), found));
     }
 
-    let current = store::read(timeline.storage()).await?;
+    let current = recovery::read(timeline.storage()).await?;
     checked.retain(|(state, _)| current.state(&state.folder).is_some());
     Ok(StateFindings {
         checked,

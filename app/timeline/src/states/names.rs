@@ -9,7 +9,7 @@ use pitr_foundation::time::Point;
 
 use super::index::State;
 use super::policy::Unit;
-use super::{choice, store};
+use super::{choice, recovery};
 use crate::holds;
 
 pub use crate::holds::is_name;
@@ -21,7 +21,7 @@ pub async fn resolve(archive: &Archive, name: &str) -> Result<Option<Ts>, Failur
         return Ok(Some(pin.at.ts()));
     }
 
-    let index = store::read(archive.storage()).await?;
+    let index = recovery::read(archive.storage()).await?;
     let candidates = index.states.iter().filter_map(|state| {
         let distance = distance(state, name)?;
         let rank = (state.is_discarded(archive), !state.is_sound(), distance);
@@ -53,7 +53,7 @@ pub fn of(state: &State) -> Vec<String> {
 /// Returns all names that [`resolve`] accepts: those of pins, and then those of states, newest first.
 pub async fn all(archive: &Archive) -> Result<Vec<String>, Failure> {
     let pins = holds::list(archive).await?;
-    let mut states = store::read(archive.storage()).await?.states;
+    let mut states = recovery::read(archive.storage()).await?.states;
     states.retain(|state| !state.is_discarded(archive));
 
     let mut names: Vec<_> = pins.into_iter().map(|pin| pin.name).collect();

@@ -20,6 +20,30 @@ pub async fn is_unused(storage: &SharedStorage) -> Result<bool, Failure> {
     Ok(first.unwrap_or_default().is_empty())
 }
 
+/// Reads the index. If it is lost, returns what the records say instead, as generation zero. Writes nothing.
+pub async fn read(storage: &SharedStorage) -> Result<Index, Failure> {
+    let mut index = store::read(storage).await?;
+    if index.generation == 0 {
+        let found = Box::pin(Unindexed::find(storage, &index)).await?;
+        found.apply(&mut index);
+    }
+    Ok(index)
+}
+
+/// Returns whether a result of [`read`] stands in for a lost index.
+pub fn is_lost(index: &Index) -> bool {
+    index.generation == 0 && !index.states.is_empty()
+}
+
+/// Like [`read`], but stores a lost index again. Otherwise a change would begin a new one, which hides the existing states.
+pub async fn read_for_change(storage: &SharedStorage) -> Result<Index, Failure> {
+    let index = read(storage).await?;
+    if is_lost(&index) {
+        return Box::pin(adopt(storage)).await;
+    }
+    Ok(index)
+}
+
 /// Lists the objects of all states and of the index, with their sizes.
 pub async fn sizes(storage: &SharedStorage) -> Result<HashMap<String, u64>, Failure> {
     let listed = if_exists(storage.list(STATES_DIR).await)?.unwrap_or_default();
@@ -360,6 +384,21 @@ mod tests {
         let none = KeepPolicy::default();
         write_record(&storage, &states[2], &none).await.unwrap();
         assert_eq!(adopt(&storage).await.unwrap().policy, seven_years());
+    }
+
+    #[tokio::test]
+    async fn the_records_stand_in_for_a_lost_index_until_a_change_stores_it() {
+        let storage = fixture::storage();
+        assert_eq!(read_for_change(&storage).await, Ok(Index::default()));
+        let states = put_months(&storage, 2).await;
+
+        let index = read(&storage).await.unwrap();
+        assert!(is_lost(&index));
+        assert_eq!((index.states.len(), index.policy), (2, seven_years()));
+        assert_eq!(store::read(&storage).await, Ok(Index::default()));
+
+        assert!(!is_lost(&read_for_change(&storage).await.unwrap()));
+        assert_eq!(store::read(&storage).await.unwrap().states, states);
     }
 
     #[tokio::test]

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use pitr_failure::{Code, Failure, NextCommand, advice};
+use pitr_failure::{Advice, Code, Failure, NextCommand, advice};
 use pitr_format::catalog::digest;
 use pitr_foundation::json;
 use pitr_storage::{SharedStorage, StorageErrorKind, if_exists};
@@ -79,11 +79,21 @@ pub async fn read(storage: &SharedStorage) -> Result<Index, Failure> {
             let what = "the index of the long-term states is damaged, and has no intact copy";
             return Err(Failure::new(Code::ArchiveDamaged, what)
                 .at(format!("{path} in {}", storage.uri()))
-                .action(advice!["rebuild it with ", NextCommand::archive_repair()]));
+                .action(rebuild_advice()));
         }
         sleep(PAUSE * attempt).await;
     }
     Err(contended(storage))
+}
+
+/// Returns what to do about a damaged index.
+pub fn rebuild_advice() -> Advice {
+    advice![
+        "rebuild it with ",
+        NextCommand::archive_repair(),
+        ". Without a copy, move the folder `{INDEX_DIR}` out of the archive: the next truncation rebuilds it from the \
+         records of the states. Then check the policy"
+    ]
 }
 
 /// Applies `change` to the newest index, and stores the result unless it is the same. `change` may be called several times, also on its

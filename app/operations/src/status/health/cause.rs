@@ -293,7 +293,7 @@ impl Cause<'_> {
             Cause::DamagedSnapshot(_) => advice!["recover the object with `tikv-pitr archive repair -s {url} --from COPY`; if there is no other snapshot, take \
                  one: ", command!["snapshot create", Cluster, "--task-name {name}"]],
             Cause::DamagedStates { .. } => format!("recover the objects with `tikv-pitr archive repair -s {url} --from COPY`, or from an older version of the bucket; then run `tikv-pitr verify data -s {url}`").into(),
-            Cause::UnreadableStates(_) => format!("run `tikv-pitr snapshot list -s {url}` for the full error; if the index is damaged, rebuild it with `tikv-pitr archive repair -s {url}`").into(),
+            Cause::UnreadableStates(_) => format!("run `tikv-pitr snapshot list -s {url}` for the full error and its remedy").into(),
             Cause::EarlierLoss | Cause::CheckpointLost => format!("list what is missing: `tikv-pitr gaps -s {url}`").into(),
             Cause::Pinned(pinned) => format!(
                 "if the pin is no longer needed, run `tikv-pitr release {} -s {url}`. The pin of a standby advances \
