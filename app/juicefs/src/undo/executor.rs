@@ -2,7 +2,7 @@
 //!
 //! It deletes nothing and replaces nothing, and checks each file again just before it changes it.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::io;
 use std::os::unix::fs::chown;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use rustix::fs::XattrFlags;
 use rustix::io::Errno;
 
 use super::mounted::{Handle, Mounted};
-use super::plan::{ASIDE, Contents, Extended, Place, Plan, Reset, Stamp, Step, Task, Work};
+use super::plan::{ASIDE, Contents, Extended, Place, Plan, Reset, Stamp, Step, Task, Time, Work};
 
 const SET_ID_BITS: u32 = 0o6000;
 /// Extended attributes of users need these permissions.
@@ -32,18 +32,26 @@ pub(super) enum Outcome {
 struct Executor<'a> {
     mount: &'a Mounted,
     may_be_done: bool,
+    edited: &'a HashSet<u64>,
     /// Inodes that may be put into a folder that is moved aside, because they came from there.
     returning: HashSet<u64>,
 }
 
 /// Returns an outcome for each of [`Plan::tasks`]. After an error, the plan has to be executed again. `may_be_done`: something that is
-/// missing in the folder of the undo has left it earlier.
-pub(super) fn execute(mount: &Mounted, plan: &Plan, may_be_done: bool) -> io::Result<Vec<Outcome>> {
+/// missing in the folder of the undo has left it earlier. `edited`: files that are not moved into that folder, even if they have the
+/// expected stamp.
+pub(super) fn execute(
+    mount: &Mounted,
+    plan: &Plan,
+    may_be_done: bool,
+    edited: &HashSet<u64>,
+) -> io::Result<Vec<Outcome>> {
     mount.add_places(&plan.places);
     mount.forget_all();
     let mut executor = Executor {
         mount,
         may_be_done,
+        edited,
         returning: HashSet::new(),
     };
     for task in plan.tasks() {
@@ -72,6 +80,27 @@ pub(super) fn execute(mount: &Mounted, plan: &Plan, may_be_done: bool) -> io::Re
         }
     })?;
     Ok(outcomes)
+}
+
+/// Returns the change times of the files that a plan would move into the folder of the undo.
+pub(super) fn change_times(mount: &Mounted, plan: &Plan) -> io::Result<HashMap<u64, Time>> {
+    mount.add_places(&plan.places);
+    mount.forget_all();
+    let steps: Vec<&Step> = (plan.tasks())
+        .flat_map(|task| match &task.work {
+            Work::Move(steps) => steps.as_slice(),
+            Work::Reset(_) => &[],
+        })
+        .filter(|step| !step.stamp.is_folder && !step.from.is_own() && step.to.is_own())
+        .collect();
+    // The step itself reports a file that cannot be read.
+    let read = |step: &&Step| {
+        let (folder, name) = mount.parent_of(&step.from, false).ok()??;
+        let seen = mount.stat(&folder, name).ok()??;
+        (seen.stamp.inode == step.stamp.inode).then_some((seen.stamp.inode, seen.changed))
+    };
+    let times = mount.in_parallel(&steps, read)?;
+    Ok(times.into_iter().flatten().collect())
 }
 
 impl Executor<'_> {
@@ -140,7 +169,8 @@ impl Executor<'_> {
             });
         };
         let is_compared = !step.from.is_own() && !stamp.is_folder;
-        if is_compared && stamp != step.stamp {
+        let is_edited = step.to.is_own() && self.edited.contains(&stamp.inode);
+        if is_compared && (stamp != step.stamp || is_edited) {
             return Ok(Outcome::Kept);
         }
         if let Some(contents) = step.contents.as_ref().filter(|_| step.to.is_own())

@@ -6,13 +6,16 @@ use std::io;
 use pitr_format::Ts;
 
 use super::changes::Changes;
-use super::executor::{Outcome, execute};
+use super::executor::{Outcome, change_times, execute};
 use super::journal::{DONE, PLAN, REVERT, REVERTED, Round, Summary, Target, Undo};
 use super::live::Live;
 use super::mounted::Mounted;
-use super::plan::{Change, Plan, Problem};
+use super::plan::{Change, Plan, Problem, Time};
 use super::planner::{History, Need, Planner, Returned, Staged};
 use super::schedule::schedule;
+
+/// The end of a round that was interrupted: it may have changed its files at any time.
+const UNFINISHED: Time = (i64::MAX, 0);
 
 /// What became of each line of a plan.
 pub(super) type Results = Vec<(Change, Outcome)>;
@@ -41,7 +44,7 @@ pub(super) fn history(
         let is_in_effect = current != Some(undo.number) && !undo.is_reverting();
         for round in &undo.rounds {
             let (summary, plan) = (round.done.as_ref(), undo.plan(round.number)?);
-            let ended = undo.end_of(mount, round)?.unwrap_or((i64::MAX, 0));
+            let ended = undo.end_of(mount, round)?.unwrap_or(UNFINISHED);
             if current == Some(undo.number) {
                 mount.add_places(&plan.places);
             }
@@ -121,7 +124,7 @@ pub(super) fn draft(
 pub(super) fn apply(mount: &Mounted, undo: &mut Undo, draft: &Draft) -> io::Result<Results> {
     let round = undo.rounds.len() + 1;
     undo.record(mount, round, PLAN, &draft.plan)?;
-    let (results, mut summary) = run(mount, &draft.plan, false)?;
+    let (results, mut summary) = run(mount, &draft.plan, false, &HashSet::new())?;
     summary.is_complete &= (draft.problems.iter()).all(|it| matches!(it.1, Problem::Kept(_)));
     undo.record(mount, round, DONE, &summary)?;
     Ok(results)
@@ -130,7 +133,7 @@ pub(super) fn apply(mount: &Mounted, undo: &mut Undo, draft: &Draft) -> io::Resu
 /// Executes the rest of the last round. Only another round can tell whether the undo is complete then.
 pub(super) fn resume(mount: &Mounted, undo: &mut Undo) -> io::Result<Results> {
     let round = undo.rounds.len();
-    let (results, mut summary) = run(mount, &undo.plan(round)?, true)?;
+    let (results, mut summary) = run(mount, &undo.plan(round)?, true, &HashSet::new())?;
     summary.is_complete = false;
     undo.record(mount, round, DONE, &summary)?;
     Ok(results)
@@ -148,26 +151,78 @@ pub(super) fn inverse(undo: &Undo, round: &Round) -> io::Result<Plan> {
     Ok(undo.plan(round.number)?.inverse(omitted))
 }
 
-/// Takes back one of [`to_revert`]. `plan`: its [`inverse`].
+/// Returns the files that `plan` would displace although something other than an undo has changed them since `round`. Only the change
+/// time shows an edit that keeps the length and the modification time, or one of extended attributes.
+fn edited_since(
+    mount: &Mounted,
+    undos: &[Undo],
+    undo: &Undo,
+    round: &Round,
+    plan: &Plan,
+) -> io::Result<HashSet<u64>> {
+    let applied_at = |undo: &Undo, round: &Round| {
+        let applied = Round {
+            is_reverting: false,
+            ..round.clone()
+        };
+        undo.end_of(mount, &applied)
+    };
+    let Some(since) = applied_at(undo, round)? else {
+        return Ok(HashSet::new());
+    };
+    let mut changed = change_times(mount, plan)?;
+    changed.retain(|_, time| *time > since);
+    let others = undos.iter().filter(|it| it.number != undo.number);
+    for other in others.chain([undo]) {
+        for round in &other.rounds {
+            let ended = other.end_of(mount, round)?.unwrap_or(UNFINISHED);
+            if changed.is_empty() || ended < since {
+                continue;
+            }
+            let applied = applied_at(other, round)?.unwrap_or(UNFINISHED);
+            for task in other.plan(round.number)?.tasks() {
+                let reverted = round.reverted.as_ref();
+                let is_kept = reverted.is_some_and(|it| it.kept.contains(&task.key()));
+                let until = if is_kept { applied } else { ended };
+                for inode in task.inodes() {
+                    if changed.get(&inode).is_some_and(|time| *time <= until) {
+                        changed.remove(&inode);
+                    }
+                }
+            }
+        }
+    }
+    Ok(changed.into_keys().collect())
+}
+
+/// Takes back one of [`to_revert`]. `plan`: its [`inverse`]. `undos`: all of this user.
 pub(super) fn revert(
     mount: &Mounted,
+    undos: &[Undo],
     undo: &mut Undo,
     round: &Round,
     plan: &Plan,
 ) -> io::Result<Results> {
+    let edited = edited_since(mount, undos, undo, round, plan)?;
     if round.reverted.is_some() {
         undo.reopen_revert(round.number)?;
     }
     if !round.is_reverting {
         undo.record(mount, round.number, REVERT, &())?;
     }
-    let (results, summary) = run(mount, plan, round.is_reverting || round.done.is_none())?;
+    let may_be_done = round.is_reverting || round.done.is_none();
+    let (results, summary) = run(mount, plan, may_be_done, &edited)?;
     undo.record(mount, round.number, REVERTED, &summary)?;
     Ok(results)
 }
 
-fn run(mount: &Mounted, plan: &Plan, may_be_done: bool) -> io::Result<(Results, Summary)> {
-    let outcomes = execute(mount, plan, may_be_done)?;
+fn run(
+    mount: &Mounted,
+    plan: &Plan,
+    may_be_done: bool,
+    edited: &HashSet<u64>,
+) -> io::Result<(Results, Summary)> {
+    let outcomes = execute(mount, plan, may_be_done, edited)?;
     mount.restore_modes()?;
     let (mut results, mut summary) = (Vec::new(), Summary::default());
     for (task, outcome) in plan.tasks().zip(outcomes) {

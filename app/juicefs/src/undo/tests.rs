@@ -1,6 +1,6 @@
 //! Undoes bursts in a temporary directory. Snapshots of it stand for the archive.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::ffi::OsStr;
 use std::fs::{self, File, Permissions};
 use std::io::{self, ErrorKind};
@@ -387,13 +387,13 @@ impl World {
     /// Returns the paths that were not reverted.
     fn try_revert(&self, allowance: u64) -> io::Result<Vec<String>> {
         let (mount, mut paths) = (self.mount(allowance), Vec::new());
-        let mut undos = Undo::list(&mount, &VolumePath::default())?;
-        undos.retain(|undo| undo.target().period == self.period);
-        if let Some(mut undo) = undos.pop() {
+        let undos = Undo::list(&mount, &VolumePath::default())?;
+        let latest = undos.iter().rfind(|it| it.target().period == self.period);
+        if let Some(mut undo) = latest.cloned() {
             mount.attach(&undo.dir)?;
             for round in rounds::to_revert(&undo) {
                 let plan = rounds::inverse(&undo, &round)?;
-                let results = rounds::revert(&mount, &mut undo, &round, &plan)?;
+                let results = rounds::revert(&mount, &undos, &mut undo, &round, &plan)?;
                 let left = results.into_iter().filter(|it| it.1 != Outcome::Done);
                 paths.extend(left.map(|(change, _)| change.path));
             }
@@ -846,6 +846,23 @@ fn a_revert_keeps_what_changed_after_the_undo() {
 }
 
 #[test]
+fn a_revert_keeps_an_edit_with_the_same_length_and_modification_time() {
+    for (burst, left) in [
+        ("write a/f", "/a/f"),
+        ("rm a/f", "/a/f"),
+        ("rm a", "/a /a/f"),
+    ] {
+        let world = World::with("mkdir a; write a/f", burst);
+        world.undo();
+        let edited = world.edit_secretly("a/f", &format!("{UNDO_FOLDER}/1/1.done"));
+        let mut paths = world.revert();
+        paths.sort();
+        assert_eq!(paths.join(" "), left, "{burst}");
+        assert_eq!(world.text("a/f"), edited, "{burst}");
+    }
+}
+
+#[test]
 fn a_revert_does_not_take_a_file_away_whose_predecessor_is_gone() {
     let mut world = World::with("write f", "write f");
     world.undo();
@@ -946,7 +963,7 @@ fn a_mount_of_a_subfolder_reports_what_was_moved_out_of_it_as_failed() {
     };
     assert_eq!(change.path, "/a/g");
     assert_eq!(
-        execute(&mount, &draft.plan, false).unwrap(),
+        execute(&mount, &draft.plan, false, &HashSet::new()).unwrap(),
         [Outcome::Done]
     );
     assert_eq!(world.paths(), "/a /a/f /b /b/g");

@@ -335,9 +335,9 @@ impl Run<'_> {
                 .blocking(move |_| rounds::inverse(&known, &wanted))
                 .await?;
             if self.request.applies {
-                let names = count(&plan);
+                let (names, undos) = (count(&plan), self.undos.clone());
                 let revert = move |mount: &Mounted, undo: &mut Undo| {
-                    rounds::revert(mount, undo, &round, &plan)
+                    rounds::revert(mount, &undos, undo, &round, &plan)
                 };
                 let results = self.execute(&mut undo, names, revert).await?;
                 self.show_results(results);
