@@ -83,16 +83,15 @@ impl Archived {
     /// Returns the start of a search in `log`. `from`: what was passed to [`Archived::open_since`].
     pub fn start_of(&self, log: &Differences, from: Ts) -> Start {
         let at = log.moments()[0];
-        let earlier = if at > from.max(self.first()) {
-            Earlier::Missing
-        } else if at > self.first() {
-            Earlier::Unsearched
-        } else if self.source.timeline.info().truncate_safepoint.is_zero() {
-            Earlier::Unarchived
-        } else {
-            Earlier::Missing
-        };
-        Start { at, earlier }
+        if at > from.max(self.first()) {
+            let earlier = Earlier::Missing;
+            return Start { at, earlier };
+        }
+        let is_truncated = !self.source.timeline.info().truncate_safepoint.is_zero();
+        Start {
+            at,
+            ..Start::in_log(at, self.first(), is_truncated)
+        }
     }
 
     /// Opens the log from `from` to the end. If that has a gap, it begins after the last one.

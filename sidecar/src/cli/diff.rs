@@ -4,9 +4,11 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use pitr_failure::{Code, Exit, Failure, advice, command};
+use pitr_format::Ts;
 use pitr_foundation::time;
-use pitr_juicefs::bursts::{self, Burst, Deletions, Removal};
+use pitr_juicefs::bursts::{self, Burst, Deletions, Removal, Start};
 use pitr_juicefs::diff::{Change, Detail, Difference, Differences};
+use pitr_juicefs::search::Archived;
 use pitr_timeline::KeySelection;
 use pitr_volume::keys::{Attributes, Kind, Part};
 use pitr_volume::path::VolumePath;
@@ -260,7 +262,7 @@ pub async fn run(args: Args) -> Outcome {
         .await?;
     source.keys = KeySelection::of(args.ranges.sorted_with_escapes()?);
     let (differences, starts_later) =
-        Differences::open_from_earliest(source, &from, args.past.options())
+        Differences::open_from_earliest(source.clone(), &from, args.past.options())
             .await
             .map_err(|failure| {
                 if args.ranges.volumes.is_empty() {
@@ -286,7 +288,16 @@ pub async fn run(args: Args) -> Outcome {
     output::warn_of(differences.warnings());
     let mut out = Lines::new(args.output.json);
     match &args.deleted {
-        Some(path) => out.print(&find_deleted(&args, &differences, path).await?)?,
+        Some(path) => {
+            let asked = if starts_later {
+                Ts::ZERO
+            } else {
+                differences.moments()[0]
+            };
+            let archived = Box::pin(Archived::read(&source)).await?;
+            let start = archived.start_of(&differences, asked);
+            out.print(&find_deleted(&args, &differences, start, path).await?)?;
+        }
         None => show(&args, &differences, &mut out).await?,
     }
     Ok(Exit::Ok)
@@ -383,6 +394,7 @@ fn print_sorted(files: &mut Vec<File>, out: &mut Lines) -> Result<(), Failure> {
 async fn find_deleted(
     args: &Args,
     differences: &Differences,
+    start: Start,
     path: &VolumePath,
 ) -> Result<Line, Failure> {
     let volume = match &args.ranges.volumes[..] {
@@ -404,10 +416,9 @@ async fn find_deleted(
             " lists all bursts"
         ]));
     }
-    if found.may_begin_before {
-        output::say(
-            "note: the deletion may have started earlier: search again with an earlier `--since`",
-        );
+    if start.may_cut(&found) {
+        let (warning, advice) = (start.warning("the deletion"), start.advice());
+        output::say(&format!("warning: {warning}; {advice}"));
     }
     Ok(Line::DeletedFolder(DeletedFolder {
         complete_until: time::show(found.before()),

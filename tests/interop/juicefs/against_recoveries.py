@@ -180,6 +180,10 @@ class Times(unittest.TestCase):
         self.assertIn("may have started before", self.recover("--to", self.copy))
         listed = self.volume.run("volumes", "history", "/a", "--bursts")
         self.assertRegex(listed.stderr, "may have started before .* the archive lacks the changes")
+        for command in ("diff", "--since", "-1d", "--deleted", "/a"), ("archive", "find", "--contains", "a"):
+            said = self.volume.run(*command).stderr
+            self.assertRegex(said, "may have started before .* the archive lacks the changes")
+            self.assertNotRegex(said, "an earlier `--since`|all of it")
         bursts = [line for line in self.volume.lines("volumes", "history", "/a", "--bursts") if line["kind"] == "burst"]
         self.assertEqual([burst["may_be_incomplete"] for burst in bursts], [True])
 
@@ -192,6 +196,8 @@ class Times(unittest.TestCase):
         self.volume.logged()
         listed = self.volume.run("volumes", "history", "/a", "--bursts", "--since", since)
         self.assertRegex(listed.stderr, "may have started before .* specify an earlier `--since`")
+        for command in ("diff", "--deleted", "/a"), ("archive", "find", "--contains", "a"):
+            self.assertRegex(self.volume.run(*command, "--since", since).stderr, "may have started before .* specify an earlier `--since`")
 
 
 class LargeFolder(unittest.TestCase):

@@ -26,6 +26,19 @@ pub enum Earlier {
 }
 
 impl Start {
+    /// The start of a search from `from` in the records of a log. `first`: where the log begins, or up to where it was truncated.
+    pub fn in_log(from: Ts, first: Ts, is_truncated: bool) -> Self {
+        let earlier = if from > first {
+            Earlier::Unsearched
+        } else if is_truncated {
+            Earlier::Missing
+        } else {
+            Earlier::Unarchived
+        };
+        let at = from.max(first);
+        Start { at, earlier }
+    }
+
     /// Whether a burst may have begun before the search.
     pub fn may_cut(self, burst: &Burst) -> bool {
         // In a new archive, every burst is close to the start, so only its pace is evidence.
@@ -45,7 +58,7 @@ impl Start {
         match self.earlier {
             Earlier::Unsearched => "specify an earlier `--since`",
             Earlier::Unarchived | Earlier::Missing => {
-                "the archive lacks the changes before that time: check the files after an undo, and take those that are still missing or damaged from an older backup"
+                "the archive lacks the changes before that time: check the recovered files, and take those that are still missing or damaged from an older backup"
             }
         }
     }

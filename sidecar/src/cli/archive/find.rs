@@ -8,6 +8,7 @@ use pitr_archive::inspect::{self, Keys, Wanted};
 use pitr_failure::{Code, Failure, advice, command};
 use pitr_format::Ts;
 use pitr_foundation::time;
+use pitr_juicefs::bursts::{Earlier, Start};
 use pitr_juicefs::folder_deletions::FolderDeletions;
 use pitr_timeline::archive;
 
@@ -97,7 +98,12 @@ pub async fn run(args: Args) -> Outcome {
         return Err(key::with_spelling_hint(failure, given.unwrap_or_default()));
     }
     if let Some(folders) = &folders {
-        show_deleted(folders, from);
+        // The records were printed even if the head of the archive is unreadable.
+        let (first, is_truncated) = match archive::info(storage.as_ref()).await {
+            Ok(info) => (info.log_min(), !info.truncate_safepoint.is_zero()),
+            Err(_) => (Ts::ZERO, false),
+        };
+        show_deleted(folders, Start::in_log(from, first, is_truncated));
     }
     damages.judge(&storage.uri())
 }
@@ -125,16 +131,22 @@ fn not_found(what: &str, end: Option<Ts>, to: Ts, now: Ts) -> Failure {
         )
 }
 
-/// Says to which moment a deleted folder comes back with everything that was in it. `from`: where the search began.
-fn show_deleted(folders: &FolderDeletions, from: Ts) {
+/// Says to which moment a deleted folder comes back with everything that was in it.
+fn show_deleted(folders: &FolderDeletions, start: Start) {
     let found = folders.found();
     for folder in found.iter().rev().take(MAX_FOLDERS_SHOWN).rev() {
+        let may_be_cut = start.earlier != Earlier::Unarchived && folder.may_begin_before(start.at);
         let remedy = if folder.was_written {
             output::advice(advice![
                 "Files were added in between, so no single point in time may have all of it: ",
                 command!["volumes history", "--bursts", Archive],
                 " lists the deletions separately"
             ])
+        } else if may_be_cut {
+            format!(
+                "To recover what it contained then, use `--at {}`",
+                folder.whole_until()
+            )
         } else {
             format!("To recover all of it, use `--at {}`", folder.whole_until())
         };
@@ -145,10 +157,9 @@ fn show_deleted(folders: &FolderDeletions, from: Ts) {
             time::show(folder.deleted).local,
             time::show(folder.first).local
         ));
-        if folder.may_begin_before(from) {
-            output::say(
-                "note: the deletion may have started earlier: search again with an earlier `--since`",
-            );
+        if may_be_cut {
+            let (warning, advice) = (start.warning("the deletion"), start.advice());
+            output::say(&format!("warning: {warning}; {advice}"));
         }
     }
     if found.len() > MAX_FOLDERS_SHOWN {
