@@ -149,9 +149,21 @@ pub(super) fn paths_of_other_times(found: &[Burst], maybe_older: &[VolumePath]) 
         if warnings.len() < MAX_ALTERNATIVES
             && let Some(path) = other.searched.iter().find(|path| is_new(path, &known))
         {
+            // A path that was already deleted is recovered from before its deletion anyway, so only an earlier time can help.
+            let was_deleted = other.removal == Some(Removal::Deleted) && other.last < chosen.first;
+            let earlier = others.iter().find(|it| {
+                was_deleted
+                    && !it.is_routine
+                    && it.last < other.first
+                    && it.searched.binary_search(path).is_ok()
+            });
+            let harm = earlier.unwrap_or(other);
+            let again = earlier.map_or_else(String::new, |_| {
+                format!(", and again at {}", time::line(other.first))
+            });
             warnings.push(format!(
-                "{path} was harmed by another burst ({other}): if files are missing or have the wrong contents, recover it separately with `--at {}`",
-                other.before()
+                "{path} was harmed by another burst ({harm}){again}: if files are missing or have the wrong contents, recover it separately with `--at {}`",
+                harm.before()
             ));
             known.extend(other.searched.iter().map(key));
         }

@@ -817,6 +817,26 @@ fn a_listed_path_that_another_burst_has_harmed_is_named_with_its_time() {
     assert!(paths_of_other_times(&found[..1], &[]).is_empty());
 }
 
+#[test]
+fn a_listed_path_that_was_overwritten_and_then_deleted_is_named_with_the_earlier_time() {
+    let mut volume = Volume::with_photos(11, 12);
+    volume.put("/plan.txt", 0o644);
+    volume.wait(DAY_MS);
+    volume.write("/plan.txt", 0, 100);
+    let advice = format!("`--at {}`", volume.now().prev());
+    let mut listed = volume.list("/photos", FILE);
+    listed.push("/plan.txt".to_owned());
+    volume.wait(3_600_000);
+    volume.remove("/plan.txt");
+    volume.wait(3_600_000);
+    volume.remove_all("/photos");
+    let paths = Vec::from_iter(listed.iter().map(|it| VolumePath::parse(it.as_bytes())));
+    let found = volume.bursts_of(&paths, volume.period());
+    let warnings = paths_of_other_times(&found, &[]);
+    assert_eq!(warnings.len(), 1, "{warnings:?}");
+    assert!(warnings[0].ends_with(&advice), "{warnings:?}");
+}
+
 /// A user's files are deleted ten minutes after they were saved in a folder.
 fn lose_young_files(volume: &mut Volume, folder: &str) -> Ts {
     volume.mkdir(folder);

@@ -1,6 +1,6 @@
 //! Plans, applies, resumes and reverts the rounds of an undo. Everything here blocks, and nothing needs the archive.
 
-use std::collections::{BTreeSet, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::io;
 
 use pitr_format::Ts;
@@ -10,7 +10,7 @@ use super::executor::{Outcome, change_times, execute};
 use super::journal::{DONE, PLAN, REVERT, REVERTED, Round, Summary, Target, Undo};
 use super::live::Live;
 use super::mounted::Mounted;
-use super::plan::{Change, Plan, Problem, Time};
+use super::plan::{Change, Plan, Problem, Task, Time};
 use super::planner::{History, Need, Planner, Returned, Staged};
 use super::schedule::schedule;
 
@@ -139,13 +139,36 @@ pub(super) fn resume(mount: &Mounted, undo: &mut Undo) -> io::Result<Results> {
     Ok(results)
 }
 
-/// The rounds that a revert has to take back, in that order.
-pub(super) fn to_revert(undo: &Undo) -> Vec<Round> {
-    let rounds = undo.rounds.iter().rev();
-    rounds.filter(|it| !it.is_reverted()).cloned().collect()
+/// The rounds that a revert has to take back, in that order. One whose revert has kept files is tried again if another undo has run
+/// since, because that may have been in the way.
+pub(super) fn to_revert(mount: &Mounted, undos: &[Undo], undo: &Undo) -> io::Result<Vec<Round>> {
+    let mut latest = None;
+    for other in undos.iter().filter(|it| it.number != undo.number) {
+        for round in &other.rounds {
+            latest = latest.max(other.end_of(mount, round)?);
+        }
+    }
+    let mut rounds = Vec::new();
+    for round in undo.rounds.iter().rev() {
+        let has_kept = round
+            .reverted
+            .as_ref()
+            .is_some_and(|it| !it.kept.is_empty());
+        if !round.is_reverted() || (has_kept && latest >= undo.end_of(mount, round)?) {
+            rounds.push(round.clone());
+        }
+    }
+    Ok(rounds)
 }
 
 pub(super) fn inverse(undo: &Undo, round: &Round) -> io::Result<Plan> {
+    if let Some(summary) = round.reverted.as_ref().filter(|it| it.is_complete) {
+        // What was reverted must not be changed again.
+        let plan = undo.plan(round.number)?;
+        let keys = plan.tasks().map(Task::key);
+        let omitted: BTreeSet<u64> = keys.filter(|key| !summary.kept.contains(key)).collect();
+        return Ok(plan.inverse(&omitted));
+    }
     let none = BTreeSet::new();
     let omitted = round.done.as_ref().map_or(&none, |summary| &summary.kept);
     Ok(undo.plan(round.number)?.inverse(omitted))
@@ -172,6 +195,13 @@ fn edited_since(
     };
     let mut changed = change_times(mount, plan)?;
     changed.retain(|_, time| *time > since);
+    // An interrupted revert can have changed a file that is still in its place only by another step, such as that of a hard link.
+    let interrupted =
+        (round.is_reverting && round.reverted.is_none()).then_some((undo.number, round.number));
+    let mut steps = HashMap::<u64, usize>::new();
+    for inode in plan.tasks().flat_map(Task::inodes) {
+        *steps.entry(inode).or_default() += 1;
+    }
     let others = undos.iter().filter(|it| it.number != undo.number);
     for other in others.chain([undo]) {
         for round in &other.rounds {
@@ -180,12 +210,14 @@ fn edited_since(
                 continue;
             }
             let applied = applied_at(other, round)?.unwrap_or(UNFINISHED);
+            let is_resumed = interrupted == Some((other.number, round.number));
             for task in other.plan(round.number)?.tasks() {
                 let reverted = round.reverted.as_ref();
                 let is_kept = reverted.is_some_and(|it| it.kept.contains(&task.key()));
                 let until = if is_kept { applied } else { ended };
                 for inode in task.inodes() {
-                    if changed.get(&inode).is_some_and(|time| *time <= until) {
+                    let is_untouched = is_resumed && steps.get(&inode) == Some(&1);
+                    if !is_untouched && changed.get(&inode).is_some_and(|time| *time <= until) {
                         changed.remove(&inode);
                     }
                 }

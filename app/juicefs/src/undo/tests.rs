@@ -391,7 +391,7 @@ impl World {
         let latest = undos.iter().rfind(|it| it.target().period == self.period);
         if let Some(mut undo) = latest.cloned() {
             mount.attach(&undo.dir)?;
-            for round in rounds::to_revert(&undo) {
+            for round in rounds::to_revert(&mount, &undos, &undo)? {
                 let plan = rounds::inverse(&undo, &round)?;
                 let results = rounds::revert(&mount, &undos, &mut undo, &round, &plan)?;
                 let left = results.into_iter().filter(|it| it.1 != Outcome::Done);
@@ -860,6 +860,35 @@ fn a_revert_keeps_an_edit_with_the_same_length_and_modification_time() {
         assert_eq!(paths.join(" "), left, "{burst}");
         assert_eq!(world.text("a/f"), edited, "{burst}");
     }
+}
+
+#[test]
+fn a_resumed_revert_keeps_an_edit_with_the_same_length_and_modification_time() {
+    for steps in 1.. {
+        let world = World::with("write f; write g", "write f; write g");
+        world.undo();
+        let edited = world.edit_secretly("f", &format!("{UNDO_FOLDER}/1/1.done"));
+        if world.try_revert(steps).is_ok() {
+            assert!(steps > 1);
+            break;
+        }
+        assert_eq!(world.revert(), ["/f"], "step {steps}");
+        assert_eq!(world.text("f"), edited, "step {steps}");
+    }
+}
+
+#[test]
+fn reverts_in_the_wrong_order_are_completed_by_repeating_the_first() {
+    let mut world = World::marked(["write f", "write f", "write f"]);
+    let damaged = world.text("f");
+    for period in [[1, 2], [0, 1]] {
+        assert_eq!(world.undo_period(period), Problems::new());
+    }
+    for (period, left) in [([1, 2], "/f"), ([0, 1], ""), ([1, 2], "")] {
+        world.period = period;
+        assert_eq!(world.revert().join(" "), left, "{period:?}");
+    }
+    assert_eq!(world.text("f"), damaged);
 }
 
 #[test]

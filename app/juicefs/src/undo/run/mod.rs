@@ -320,7 +320,10 @@ impl Run<'_> {
             let what = format!("this user has made no such undo of {}", self.request.path);
             return Err(Failure::of_path(Code::NoUndo, &self.dir, what));
         };
-        let (target, rounds) = (undo.target().clone(), rounds::to_revert(&undo));
+        let (target, undos, known) = (undo.target().clone(), self.undos.clone(), undo.clone());
+        let rounds = self
+            .blocking(move |mount| rounds::to_revert(mount, &undos, &known))
+            .await?;
         self.note(&format!(
             "reverting the undo of this burst: {}",
             target.description
