@@ -2,6 +2,7 @@
 
 import json
 import shutil
+import sys
 import signal
 import tempfile
 import unittest
@@ -277,9 +278,10 @@ class Space(WithWorkplace):
 
         pass_to(day(1, 1))
         for month in range(1, 13):
-            self.change(it, month, [month % RANGES], KEYS_PER_RANGE // 10)
-            # Of the daily snapshots, a state begins with the last one of its month.
+            # Of the daily snapshots, a state begins with the last one of its month. The changes after it come from the log.
+            self.change(it, month, [month % RANGES], KEYS_PER_RANGE // 20)
             pass_to(day(month + 1, 0))
+            self.change(it, month, [month % RANGES], KEYS_PER_RANGE // 20, offset=10)
             it.advance_to(day(month + 1, 1) + 1)
         pass_to(day(13, 10))
         pass_to(day(13, 20))
@@ -311,10 +313,11 @@ class Space(WithWorkplace):
     def key(region: int, number: int) -> bytes:
         return f"{KEY_PREFIX}{region}/{number:04}".encode()
 
-    def change(self, it: Months, month: int, regions: Iterable[int], count: int) -> None:
+    def change(self, it: Months, month: int, regions: Iterable[int], count: int, offset: int = 0) -> None:
         step = KEYS_PER_RANGE // count
+        numbers = range((month + offset) % step, KEYS_PER_RANGE, step)
         for region in regions:
-            it.write({self.key(region, number): it.random.randbytes(VALUE_BYTES) for number in range(month % step, KEYS_PER_RANGE, step)})
+            it.write({self.key(region, number): it.random.randbytes(VALUE_BYTES) for number in numbers})
         it.expected[monthly(month)] = dict(it.data)
 
     def measure(self, it: Months, changes: str) -> float:
@@ -323,7 +326,11 @@ class Space(WithWorkplace):
             self.assertTrue(it.scan(monthly(month)) == it.expected[monthly(month)], monthly(month))
 
         one, twelve = size_of(it.folder_of(last_second(1))), size_of(it.archive / STATES_DIR)
-        print(f"changes {changes}: one state takes {one} bytes, and twelve take {twelve}: {twelve / one:.2f} times as much", flush=True)
+        snapshot = size_of(it.archive / "bases" / str(it.snapshots()[-1]))
+        figures = f"a snapshot takes {snapshot} bytes, one state {one}, and twelve {twelve}: {twelve / one:.2f} times as much"
+        # `unittest --buffer` discards `sys.stdout`.
+        print(f"changes {changes}: {figures}", file=sys.__stdout__, flush=True)
+        self.assertLessEqual(one, 1.1 * snapshot, "a large first state would flatter the ratio")
         return twelve / one
 
 
