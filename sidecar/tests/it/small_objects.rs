@@ -10,6 +10,8 @@ use pitr_format::ingested::{INGESTED_DIR, Ingested};
 use pitr_format::object_name::{CHECKPOINT_DIR, SNAPSHOT_HEAD};
 use pitr_format::{Ts, backup_meta, checkpoint_ts, claim};
 use pitr_timeline::catalog;
+use pitr_timeline::states::store::INDEX_DIR;
+use pitr_timeline::states::{STATE_RECORD, STATES_DIR};
 use serde_json::Value;
 
 use crate::command::tikv_pitr;
@@ -81,9 +83,13 @@ const FINDINGS_OF_COPY: [(&str, &str); 2] = [
 ];
 
 /// The objects of `STORED_FORMS.md` that are not in the table, and why.
-const EXCEPTIONS: [(&str, &str); 11] = [
+const EXCEPTIONS: [(&str, &str); 12] = [
     ("bases/<ts>/", DATA),
     ("tikv-pitr/bases/<ts>/", DATA),
+    (
+        STATES_DIR,
+        "`assert_state_outlasts_harm` harms the index and a record. Damaged data is reported, and repaired from the second copy",
+    ),
     ("tikv-pitr/metas/", COPIES),
     ("tikv-pitr/sorted/", COPIES),
     ("tikv-pitr/keys/<generation>", IN_REPAIR),
@@ -266,6 +272,41 @@ fn assert_findings_outlast_harm(archive: &Storage, second: &Storage, now: Ts) {
     }
 }
 
+/// Gives an image of the archive a long-term state of `at`, and harms each object of its index, and its record.
+fn assert_state_outlasts_harm(archive: &Storage, at: &str, expected: &str) {
+    let run = |archive: &Storage, command: &[&str]| {
+        tikv_pitr(&[command, &["-s", &archive.url()]].concat())
+    };
+    let intact = image_of(archive);
+    run(&intact, &["keep", "state", "--only", "--at", at, "--json"]).json();
+
+    let index = files_below(&intact.dir().join(INDEX_DIR));
+    let twin = index.into_iter().max().unwrap();
+    let mut files = files_below(&intact.dir().join(STATES_DIR)).into_iter();
+    let record = files.find(|file| file.ends_with(STATE_RECORD)).unwrap();
+
+    for file in [twin.with_extension(""), twin, record] {
+        let object = file.strip_prefix(intact.dir()).unwrap();
+        for harm in HARMS {
+            let harmed = image_of(&intact);
+            harm.inflict(&harmed.dir().join(object));
+            if object.ends_with(STATE_RECORD) {
+                // Verification writes the record again, so that it can replace a lost index.
+                run(&harmed, &["verify", "data", "--json"]).json();
+                fs::remove_dir_all(harmed.dir().join(INDEX_DIR)).unwrap();
+            }
+
+            let read = run(&harmed, &["scan", "--at", "state"]);
+            assert_eq!(
+                (read.code, read.stdout.as_str()),
+                (0, expected),
+                "{object:?}, {harm:?}: {}",
+                read.stderr
+            );
+        }
+    }
+}
+
 #[test]
 fn every_stored_object_is_in_the_table_or_an_exception() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../format/STORED_FORMS.md");
@@ -274,7 +315,10 @@ fn every_stored_object_is_in_the_table_or_an_exception() {
     let names: Vec<_> = forms
         .lines()
         .map(|row| row.split(" | ").collect::<Vec<_>>())
-        .filter(|cells| of_archives.contains(&cells[0].trim_start_matches("| ")))
+        .filter(|cells| {
+            let mut places = cells[0].trim_start_matches("| ").split(", ");
+            places.any(|place| of_archives.contains(&place))
+        })
         .flat_map(|cells| cells[3].split('`').skip(1).step_by(2))
         // The others are members, commands, source files and suffixes.
         .filter(|name| {
@@ -367,6 +411,7 @@ fn no_small_object_stops_a_reader_or_the_log() {
     }
 
     assert_findings_outlast_harm(&archive, &second, client.now());
+    assert_state_outlasts_harm(&archive, &at, &expected);
 
     // All at once, except for one of the two copies of the catalog.
     for harm in HARMS {
