@@ -40,9 +40,10 @@ impl Checks<'_> {
     /// The index has the expected policy, and exactly the expected states, all sound.
     pub async fn require_states(&self, expected: &Expected) -> Result<(), Violation> {
         let index = self.index().await?;
-        let counts = (index.policy.monthly, index.policy.yearly);
+        let policy = &index.policy;
+        let counts = (policy.weekly, policy.monthly, policy.yearly);
         let times = index.states.iter().map(|state| &state.at);
-        if counts == (expected.monthly, expected.yearly)
+        if counts == (expected.weekly, expected.monthly, expected.yearly)
             && times.eq(expected.states.keys())
             && index.states.iter().all(|state| state.is_sound())
         {

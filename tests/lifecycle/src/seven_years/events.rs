@@ -5,12 +5,14 @@ use std::sync::Arc;
 use pitr_copy::repair;
 use pitr_failure::Failure;
 use pitr_format::Ts;
+use pitr_foundation::time;
+use pitr_jobs::StateVerifications;
 use pitr_operations::retention::{Keep, Retention};
 use pitr_operations::states;
 use pitr_storage::StorageErrorKind;
 use pitr_storage::fault::{Call, Fault, FaultPlan, FaultyStorage, Rule, When};
 use pitr_timeline::catalog;
-use pitr_timeline::states::{Name, PolicyChange, STATES_DIR, store};
+use pitr_timeline::states::{Index, Name, PolicyChange, STATES_DIR, store};
 
 use super::checks::succeed;
 use super::{Event, Flags, Run};
@@ -99,7 +101,47 @@ impl Run<'_> {
         Ok(true)
     }
 
-    /// Verification must report the loss for exactly the states that need the file.
+    /// Readers must do without the index, and the next run of retention must bring back the states, their names and the policy.
+    pub(super) async fn lose_index(&mut self) -> Result<(), Violation> {
+        // Only a state has a record of the policy.
+        if self.expected.states.is_empty() {
+            return Ok(());
+        }
+        let storage = self.world.storage.clone();
+        storage
+            .contents()
+            .objects
+            .retain(|path, _| !path.starts_with(store::INDEX_DIR));
+        self.report.lost_indexes += 1;
+        Box::pin(self.source().require_restores(&self.expected)).await?;
+
+        succeed(self.world.host().run_again(&mut self.job).await)?;
+        Box::pin(self.check_retention(&self.expected, true)).await?;
+        Box::pin(self.source().require_restores(&self.expected)).await
+    }
+
+    /// Runs the scheduled verification as if the newest state had been read so many days ago, and the others today. Returns the
+    /// states that are damaged afterwards. The job reads the clock of the machine, so the index is changed instead.
+    async fn verify_after(&self, days: u64) -> Result<Vec<Ts>, Violation> {
+        let now = time::local_now();
+        let backdate = |index: &mut Index| {
+            for state in &mut index.states {
+                state.verified = now;
+            }
+            if let Some(newest) = index.states.last_mut() {
+                newest.verified = now.earlier(days * DAY_MS);
+            }
+            Ok(())
+        };
+        succeed(store::update(&self.world.shared(), backdate).await)?;
+        succeed(self.world.host().run(StateVerifications::new()).await)?;
+
+        let index = self.source().index().await?;
+        let damaged = index.states.iter().filter(|state| state.damage.is_some());
+        Ok(damaged.map(|state| state.at).collect())
+    }
+
+    /// Before any state has been unread for 30 days, verification must report the loss for exactly the states that need the file.
     pub(super) async fn lose_and_repair_file(&mut self) -> Result<(), Violation> {
         let (files, copy) = (self.source().files().await?, self.world.second_copy.clone());
         let most_needed = files
@@ -111,12 +153,11 @@ impl Run<'_> {
         };
         self.world.storage.contents().harm(&path, None);
 
-        let timeline = succeed(self.world.timeline(self.world.shared()).await)?;
-        let temp_dir = self.world.temp_dir();
-        succeed(Box::pin(states::verify(&timeline, &temp_dir, self.now())).await)?;
-        let index = self.source().index().await?;
-        let damaged = index.states.iter().filter(|state| state.damage.is_some());
-        let damaged: Vec<_> = damaged.map(|state| state.at).collect();
+        if !Box::pin(self.verify_after(20)).await?.is_empty() {
+            return Invariant::JobsConverge
+                .violated("the states were read again after only 20 days".to_owned());
+        }
+        let damaged = Box::pin(self.verify_after(29)).await?;
         if damaged != users {
             return Invariant::LossesAreRecorded.violated(format!(
                 "{users:?} need the lost {path}, but {damaged:?} are reported"

@@ -1,14 +1,17 @@
 //! Which long-term states an archive must have. It asks the product nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use pitr_format::Ts;
 
+use super::week::Week;
 use crate::calendar::Month;
 
 /// Why a state exists.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Labels {
+    pub weeks: BTreeSet<Week>,
     pub months: BTreeSet<Month>,
     pub years: BTreeSet<u16>,
     /// With the expiry of each.
@@ -18,6 +21,7 @@ pub(super) struct Labels {
 /// The policy and the states of an archive or of its copy.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Expected {
+    pub weekly: u32,
     pub monthly: u32,
     pub yearly: u32,
     pub states: BTreeMap<Ts, Labels>,
@@ -25,24 +29,23 @@ pub(super) struct Expected {
 
 impl Expected {
     /// Applies the flags of `serve`, which never lower a count.
-    pub fn raise(&mut self, monthly: u32, yearly: u32) {
+    pub fn raise(&mut self, weekly: u32, monthly: u32, yearly: u32) {
+        self.weekly = self.weekly.max(weekly);
         self.monthly = self.monthly.max(monthly);
         self.yearly = self.yearly.max(yearly);
     }
 
-    /// Adds the states of a month whose log is deleted, and of the year that ends with it. The times strictly between the two of a pair
-    /// in `inexact` are not exact.
-    pub fn add_month(&mut self, month: Month, inexact: &[(Ts, Ts)]) {
-        let last = month.last_second();
-        let surrounding = inexact.iter().find(|(from, to)| *from < last && last < *to);
-        let candidates = surrounding.map_or([last, last], |&(from, to)| [from, to]);
-        let nearest = |start: Ts, end: Ts| {
-            let within = candidates
-                .into_iter()
-                .filter(|at| (start..end).contains(at));
-            within.min_by_key(|at| (at.get().abs_diff(last.get()), *at))
-        };
+    /// Adds the state of a week whose log is deleted.
+    pub fn add_week(&mut self, week: Week, inexact: &[(Ts, Ts)]) {
+        let last = week.end().earlier(1000);
+        if let Some(at) = nearest_exact(last, week.start()..week.next().end(), inexact) {
+            self.states.entry(at).or_default().weeks.insert(week);
+        }
+    }
 
+    /// Adds the states of a month whose log is deleted, and of the year that ends with it.
+    pub fn add_month(&mut self, month: Month, inexact: &[(Ts, Ts)]) {
+        let nearest = |start: Ts, end: Ts| nearest_exact(month.last_second(), start..end, inexact);
         if let Some(at) = nearest(month.start(), month.next().end()) {
             self.states.entry(at).or_default().months.insert(month);
         }
@@ -56,9 +59,10 @@ impl Expected {
 
     /// A pass of the second copy, which removes nothing.
     pub fn copy_from(&mut self, source: &Expected) {
-        self.raise(source.monthly, source.yearly);
+        self.raise(source.weekly, source.monthly, source.yearly);
         for (at, labels) in &source.states {
             let own = self.states.entry(*at).or_default();
+            own.weeks.extend(&labels.weeks);
             own.months.extend(&labels.months);
             own.years.extend(&labels.years);
             own.names.extend(labels.names.clone());
@@ -92,12 +96,17 @@ impl Expected {
     /// The names of the retained periods and those that users have given, each with its time.
     pub fn names(&self) -> Vec<(String, Ts)> {
         let (mut months, mut years, mut names) = (BTreeMap::new(), BTreeMap::new(), Vec::new());
+        let mut weeks = BTreeMap::new();
         for (&at, labels) in &self.states {
+            weeks.extend(labels.weeks.iter().map(|week| (*week, at)));
             months.extend(labels.months.iter().map(|month| (*month, at)));
             years.extend(labels.years.iter().map(|year| (*year, at)));
             names.extend(labels.names.keys().map(|name| (name.clone(), at)));
         }
 
+        for (week, at) in weeks.into_iter().rev().take(self.weekly as usize) {
+            names.push((week.name(), at));
+        }
         for (month, at) in months.into_iter().rev().take(self.monthly as usize) {
             names.push((format!("monthly-{}-{:02}", month.year, month.number), at));
         }
@@ -106,4 +115,12 @@ impl Expected {
         }
         names
     }
+}
+
+/// The exact time in `range` that is nearest to `last`. The times strictly between the two of a pair in `inexact` are not exact.
+fn nearest_exact(last: Ts, range: Range<Ts>, inexact: &[(Ts, Ts)]) -> Option<Ts> {
+    let surrounding = inexact.iter().find(|(from, to)| *from < last && last < *to);
+    let candidates = surrounding.map_or([last, last], |&(from, to)| [from, to]);
+    let within = candidates.into_iter().filter(|at| range.contains(at));
+    within.min_by_key(|at| (at.get().abs_diff(last.get()), *at))
 }

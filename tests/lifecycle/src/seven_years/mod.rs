@@ -7,6 +7,7 @@ mod checks;
 mod events;
 mod expected;
 mod plan;
+mod week;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,6 +20,7 @@ use pitr_timeline::states::PolicyChange;
 use self::checks::{Checks, succeed};
 use self::expected::Expected;
 pub use self::plan::{Event, Flags, MONTHS, SevenYears};
+use self::week::Week;
 use crate::calendar::{HOUR_MS, Month, ZONE};
 use crate::steps::Sealing;
 use crate::storage::ModelStorage;
@@ -26,6 +28,10 @@ use crate::world::{DAY_MS, HANG, in_time};
 use crate::{Bug, Invariant, Violation, World};
 
 const FIRST_MONTH: Month = Month::new(2016, 11);
+const FIRST_WEEK: Week = Week {
+    month: FIRST_MONTH,
+    sunday: 6,
+};
 const RETENTION_MS: u64 = 7 * DAY_MS;
 /// Stands for the clock of the machine: any time after the years and their expiry dates, and before [`WRONG_CLOCK`], has the same effect.
 const LOCAL_CLOCK: Month = Month::new(2025, 1);
@@ -45,6 +51,8 @@ pub struct Report {
     pub failures: u32,
     /// The lost files that were repaired from the copy.
     pub repairs: u32,
+    /// How often the whole index was lost.
+    pub lost_indexes: u32,
     /// The files that several states share at the end.
     pub shared_files: usize,
     /// The names of the states at the end, with their times.
@@ -59,12 +67,13 @@ impl SevenYears {
             plan: self,
             world: World::starting_at(start_ms, self.setup, bug),
             flags: Flags::Full,
-            job: retention_job(Flags::Full),
+            job: retention_job(Flags::Full, self.weekly),
             next_round_ms: start_ms,
             waiting: Vec::new(),
             snapshots: Vec::new(),
             inexact: Vec::new(),
             next_due: FIRST_MONTH,
+            next_due_week: FIRST_WEEK,
             expected: Expected::default(),
             expected_in_copy: Expected::default(),
             report: Report::default(),
@@ -94,6 +103,7 @@ struct Run<'a> {
     inexact: Vec<(Ts, Ts)>,
     /// The first month whose end is still in the log.
     next_due: Month,
+    next_due_week: Week,
     expected: Expected,
     expected_in_copy: Expected,
     report: Report,
@@ -175,6 +185,10 @@ impl Run<'_> {
         succeed(self.world.host().run_again(&mut self.job).await)?;
         succeed(self.world.host().run(StateVerifications::new()).await)?;
         Box::pin(self.check_retention(&before, is_calm)).await?;
+        // The folder of an interrupted creation is known only to the index, and would remain for good.
+        if is_calm && events.contains(&Event::LostIndex) {
+            Box::pin(self.lose_index()).await?;
+        }
 
         for event in events {
             Box::pin(self.run_command(event)).await?;
@@ -195,10 +209,15 @@ impl Run<'_> {
     }
 
     fn predict_retention(&mut self) {
-        let flags = policy_change(self.flags);
+        let flags = policy_change(self.flags, self.plan.weekly);
         let (monthly, yearly) = (flags.monthly.unwrap_or(0), flags.yearly.unwrap_or(0));
-        self.expected.raise(monthly, yearly);
+        let weekly = flags.weekly.unwrap_or(0);
+        self.expected.raise(weekly, monthly, yearly);
 
+        while self.next_due_week.end() <= self.log_start() {
+            self.expected.add_week(self.next_due_week, &self.inexact);
+            self.next_due_week = self.next_due_week.next();
+        }
         while self.next_due.end() <= self.log_start() {
             let month = self.next_due;
             self.expected.add_month(month, &self.inexact);
@@ -290,17 +309,18 @@ impl Run<'_> {
     }
 
     fn restart(&mut self, flags: Flags) {
-        (self.flags, self.job) = (flags, retention_job(flags));
+        (self.flags, self.job) = (flags, retention_job(flags, self.plan.weekly));
     }
 }
 
-fn policy_change(flags: Flags) -> PolicyChange {
+fn policy_change(flags: Flags, weekly: u32) -> PolicyChange {
     let (monthly, yearly, timezone) = match flags {
         Flags::Full => (Some(12), Some(7), Some(ZONE.to_owned())),
         Flags::Shorter => (Some(2), Some(1), None),
         Flags::Omitted => (None, None, None),
     };
     PolicyChange {
+        weekly: (flags == Flags::Full).then_some(weekly),
         monthly,
         yearly,
         timezone,
@@ -308,7 +328,7 @@ fn policy_change(flags: Flags) -> PolicyChange {
     }
 }
 
-fn retention_job(flags: Flags) -> RetentionJob {
+fn retention_job(flags: Flags, weekly: u32) -> RetentionJob {
     let job = RetentionJob::new(Duration::from_millis(RETENTION_MS), Duration::ZERO);
-    job.with_policy(policy_change(flags))
+    job.with_policy(policy_change(flags, weekly))
 }

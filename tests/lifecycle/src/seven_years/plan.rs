@@ -26,7 +26,10 @@ pub enum Event {
     StorageErrors(u8),
     /// One of the two objects of the index is damaged.
     DamagedIndex,
-    /// The file that most states need is lost, and repaired from the second copy. Nothing happens without a copy.
+    /// After a run of retention without faults, all generations of the index are lost.
+    LostIndex,
+    /// The file that most states need is lost, found by the scheduled verification, and repaired from the second copy. Nothing happens
+    /// without a copy.
     LostFile,
     /// `keep --only`, with an expiry after so many days.
     Keep(Option<u8>),
@@ -39,7 +42,7 @@ pub enum Event {
 /// The flags of `serve` besides `--retention 7d`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Flags {
-    /// `--keep-monthly 12 --keep-yearly 7 --keep-timezone Europe/Berlin`.
+    /// `--keep-monthly 12 --keep-yearly 7 --keep-timezone Europe/Berlin`, and `--keep-weekly` with [`SevenYears::weekly`].
     Full,
     /// `--keep-monthly 2 --keep-yearly 1`.
     Shorter,
@@ -54,6 +57,8 @@ pub struct SevenYears {
     pub setup: Setup,
     /// The days between two snapshots. Retention runs after each.
     pub snapshot_days: u8,
+    /// The number of weekly states. Each makes the run slower.
+    pub weekly: u32,
     /// Whether there is a second copy with its own retention.
     pub has_copy: bool,
     /// Each with the number of its month, below [`MONTHS`].
@@ -81,6 +86,7 @@ impl SevenYears {
             },
             snapshot_days: pick(rng, [1, 3, 10, 25]),
             has_copy: rng.random(),
+            weekly: pick(rng, [0, 0, 1, 3]),
             events,
         }
     }
@@ -94,7 +100,8 @@ fn event(rng: &mut StdRng, month: u16) -> Event {
         11..15 => Event::Restart(pick(rng, [Flags::Full, Flags::Shorter, Flags::Omitted])),
         15..25 => Event::KilledRetention(rng.random_range(0..80)),
         25..30 => Event::StorageErrors(rng.random_range(1..20)),
-        30..32 => Event::DamagedIndex,
+        30 => Event::DamagedIndex,
+        31 => Event::LostIndex,
         32..34 => Event::LostFile,
         34..37 => Event::Keep(pick(rng, [None, Some(20), Some(200)])),
         37..39 => Event::Release,

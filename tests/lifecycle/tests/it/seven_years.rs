@@ -30,6 +30,7 @@ const EVENTS: &[(u16, Event)] = &[
     (32, LostFile),
     (36, Shorten(3)),
     (42, Restart(Flags::Full)),
+    (48, LostIndex),
     // More months become due at once than the policy retains.
     (50, ClockJump(430)),
     (68, StorageErrors(1)),
@@ -38,6 +39,7 @@ const EVENTS: &[(u16, Event)] = &[
     (71, StorageErrors(11)),
     (72, Restart(Flags::Omitted)),
     (73, Outage(20)),
+    (78, LostIndex),
 ];
 
 /// Few snapshots keep it quick.
@@ -50,6 +52,7 @@ fn years(setup: Setup, has_copy: bool) -> SevenYears {
             ..setup
         },
         snapshot_days: 29,
+        weekly: 0,
         has_copy,
         events: EVENTS.iter().copied().chain(kills).collect(),
     }
@@ -79,6 +82,7 @@ fn assert_holds(years: &SevenYears) -> Report {
         "{report:?}"
     );
     assert!(report.kills > 0 && report.failures > 0, "{report:?}");
+    assert_eq!(report.lost_indexes, 2);
     assert!(report.shared_files > 0, "{report:?}");
     report
 }
@@ -98,7 +102,13 @@ fn seven_years_of_the_log_of_tikv_leave_the_states_of_the_calendar() {
         is_written_by_tikv: true,
         ..Setup::default()
     };
-    assert_holds(&years(setup, false));
+    let report = assert_holds(&SevenYears {
+        weekly: 2,
+        ..years(setup, false)
+    });
+    let names = report.names.iter();
+    let weeks = names.filter(|(name, _)| name.starts_with("weekly-2024-W"));
+    assert_eq!(weeks.count(), 2, "{report:?}");
 }
 
 #[test]
