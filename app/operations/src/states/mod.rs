@@ -58,29 +58,15 @@ pub fn is_verification_due(index: &Index, now: Ts) -> bool {
     !due(index, now).is_empty()
 }
 
-/// Reads all states, each file once, and records the result in the index. Returns the damaged objects.
-pub async fn verify(timeline: &Timeline, temp_dir: &Path, now: Ts) -> Result<Vec<Damage>, Failure> {
-    let index = store::read(timeline.storage()).await?;
-    verify_these(timeline, &index.states, temp_dir, now).await
-}
-
-/// Like [`verify`] if any state is due. Otherwise it reads only the damaged ones, once a day, to notice a repair.
+/// Reads all states if any is due, each file once. Otherwise it reads only the damaged ones, once a day, to notice a repair. Records the
+/// result in the index, and returns the damaged objects.
 pub async fn verify_due(
     timeline: &Timeline,
     temp_dir: &Path,
     now: Ts,
 ) -> Result<Vec<Damage>, Failure> {
     let states = due(&store::read(timeline.storage()).await?, now);
-    verify_these(timeline, &states, temp_dir, now).await
-}
-
-async fn verify_these(
-    timeline: &Timeline,
-    states: &[State],
-    temp_dir: &Path,
-    now: Ts,
-) -> Result<Vec<Damage>, Failure> {
-    let found = Box::pin(long_term::check(timeline, states, temp_dir, &no_progress)).await?;
+    let found = Box::pin(long_term::check(timeline, &states, temp_dir, &no_progress)).await?;
     found.record(timeline, now).await?;
     Ok(found.damage())
 }
@@ -161,13 +147,13 @@ mod tests {
     async fn a_lost_file_list_is_reported_and_recorded() {
         let (timeline, state) = archive_with_a_lost_state().await;
         let dir = tempfile::tempdir().unwrap();
-        let damage = verify(&timeline, dir.path(), day(9)).await.unwrap();
+        let damage = verify_due(&timeline, dir.path(), day(30)).await.unwrap();
         let objects: Vec<_> = damage.into_iter().map(|it| it.object).collect();
         assert_eq!(objects, [list_path(&state.folder)]);
 
         let index = store::read(timeline.storage()).await.unwrap();
         assert!(!index.states[0].is_sound());
-        assert_eq!(index.states[0].verified, day(9));
+        assert_eq!(index.states[0].verified, day(30));
     }
 
     #[tokio::test]
