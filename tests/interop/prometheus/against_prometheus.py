@@ -323,6 +323,7 @@ class Healthy(Scraped):
         end(self.fleet.sidecars[0], signal.SIGTERM)
         self.place.tikv_pitr("gaps", "-s", f"local://{archive}")
         self.place.tikv_pitr("verify", "restore", "-s", f"local://{archive}")
+        self.place.tikv_pitr("keep", "audit", "--only", "-s", f"local://{archive}")
         self.fleet.lines += f'\nstorage.url = "local://{archive}"\ncopy.url = "local://{self.place.path("copy")}"'
         # It looks for the last proof when it begins.
         self.fleet.start_sidecar(0)
