@@ -120,7 +120,15 @@ class Contents(Ordinary):
         past, view = self.volume.mount_view(at, "past"), self.volume.view
         end(view.process, signal.SIGKILL)
         View(self.volume.place, self.volume.archive, at, listen=view.pd)
-        wait_until("the client has connected again", 120, (past / "photos").is_dir)
+
+        def is_readable() -> bool:
+            """Requests fail, also with EINTR, until the client has replaced each of its connections."""
+            try:
+                return bool(read_tree(past / "photos"))
+            except OSError:
+                return False
+
+        wait_until("the client has connected again", 120, is_readable)
         self.assertEqual(read_tree(past / "photos"), expected)
 
 
