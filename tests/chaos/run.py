@@ -120,7 +120,8 @@ class Run:
             self.tally.truncated_files += report["log_files"]
             self.offers.release_before(until)
             self.deployment.read_status()
-            self.compare(restore(self.deployment, self.offers.spans[0][0]))
+            # Before the first commit there is nothing to restore, which the product rightly refuses.
+            self.compare(restore(self.deployment, max(self.offers.spans[0][0], self.client.commits()[0])))
 
     def finish(self) -> None:
         deployment, after_faults = self.deployment, self.offers.latest
