@@ -78,7 +78,10 @@ SECTIONS = {
         ),
         Metric("tikv_pitr_sorted_log_bytes", "counter", "bytes", (), "bytes of the log that this process has sorted (`[log-sorting]`)"),
         Metric("tikv_pitr_restore_time_limit_seconds", "gauge", "seconds", (), "the setting `restore-time-limit`; 0 means no limit"),
-        Metric("tikv_pitr_archive_bytes", "gauge", "bytes", ("task", "part"), "size of the archive, measured once a day: `log`, `snapshots`, `indexes`, `long_term`"),
+        Metric(
+            "tikv_pitr_archive_bytes", "gauge", "bytes", ("task", "part"),
+            "size of the archive, measured once a day: `log`, `snapshots`, `indexes`, `long_term`",
+        ),
         Metric("tikv_pitr_archive_monthly_bytes", "gauge", "bytes", ("task",), "projected growth of the log in 30 days, based on the last day"),
         Metric(
             "tikv_pitr_archive_monthly_write_requests", "gauge", "requests", ("task",),

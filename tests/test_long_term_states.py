@@ -2,8 +2,8 @@
 
 import json
 import shutil
-import sys
 import signal
+import sys
 import tempfile
 import unittest
 from collections.abc import Iterable
