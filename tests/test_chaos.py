@@ -119,6 +119,12 @@ class Choices(unittest.TestCase):
         offers.release_before(12)
         self.assertEqual({offers.pick(chance, [12, 14, 17]) for _ in range(200)}, {12, 13, 14, 20})
 
+    def test_no_time_before_the_first_commit_is_picked(self) -> None:
+        offers, chance = Offers(), random.Random(1)
+        for span in (1, 3), (10, 14):
+            offers.add(*span)
+        self.assertEqual({offers.pick(chance, [12, 14]) for _ in range(200)}, {12, 13, 14})
+
     def test_a_time_that_looks_rounded_is_replaced_by_an_offered_neighbor(self) -> None:
         offers = Offers()
         offers.add(60, 70)

@@ -33,8 +33,9 @@ class Offers:
         return next((near for near in (ts + 1, ts - 1) if any(first <= near <= last for first, last in self.spans)), ts)
 
     def pick(self, chance: random.Random, commits: list[int], since: int = 0) -> int:
-        """Half of the times are those of a commit or just before one, where an error of one tick shows."""
-        first, last = chance.choice(self.since(since))
+        """Half of the times are those of a commit or just before one, where an error of one tick shows. None is before the first
+        commit, because there is nothing to restore then."""
+        first, last = chance.choice(self.since(max(since, commits[0])))
         inside = [commit for commit in commits if first < commit <= last]
         if inside and chance.random() < 0.5:
             return chance.choice(inside) - chance.randrange(2)

@@ -75,7 +75,7 @@ class Run:
         self.compare(restore(self.deployment, ts, into_tikv=into_tikv, with_worker=number % 2 == 0))
         if number % 3 == 0:
             self.compare(restore(self.deployment, self.offers.pick(self.chance, self.client.commits())))
-        if number % 3 == 2 and self.deployment.copy_offers.spans:
+        if number % 3 == 2 and self.deployment.copy_offers.since(self.client.commits()[0]):
             self.compare(restore(self.deployment, self.deployment.copy_offers.pick(self.chance, self.client.commits()), from_copy=True))
         if self.settings.retention == "on":
             self.shorten_history(number)
