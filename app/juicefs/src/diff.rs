@@ -136,11 +136,8 @@ impl Differences {
         let data = PastData::open(source, Versions::All, options).await?;
         let to = data.plan().restored;
         check_order(from, to)?;
-        let mut warnings = first.warnings;
-        warnings.retain(|warning| !data.plan().warnings().contains(warning));
-        warnings.extend_from_slice(data.plan().warnings());
         Ok(Differences {
-            warnings,
+            warnings: merge_warnings(&first.warnings, data.plan().warnings()),
             changed,
             data,
             earlier: None,
@@ -154,11 +151,8 @@ impl Differences {
         let [earlier, data] = comparison::open_states(sources, options).await?;
         let moments = [earlier.plan().restored, data.plan().restored];
         check_order(moments[0], moments[1])?;
-        let mut warnings = earlier.plan().warnings().to_vec();
-        warnings.retain(|warning| !data.plan().warnings().contains(warning));
-        warnings.extend_from_slice(data.plan().warnings());
         Ok(Differences {
-            warnings,
+            warnings: merge_warnings(earlier.plan().warnings(), data.plan().warnings()),
             changed,
             data,
             earlier: Some(Box::new(earlier)),
@@ -285,6 +279,12 @@ async fn choice(source: &LogSource) -> Result<Choice, Failure> {
     timeline
         .choice_for(&source.when, &source.keys, &source.policy)
         .await
+}
+
+/// The warnings of both points in time, each once.
+fn merge_warnings(earlier: &[Warning], later: &[Warning]) -> Vec<Warning> {
+    let only_earlier = earlier.iter().filter(|warning| !later.contains(warning));
+    only_earlier.chain(later).cloned().collect()
 }
 
 fn check_order(from: Ts, to: Ts) -> Result<(), Failure> {
