@@ -93,6 +93,38 @@ class Reading(WithWorkplace):
         it.run("keep", "second-name", "--only", "--at", printed)
         self.assertEqual(it.report()["states"][1]["kept_by"], ["audit", "second-name"])
 
+    def test_the_commands_of_a_cluster_accept_names(self) -> None:
+        it = Months(self.place)
+        it.write({MONTH_KEY: b"pinned"})
+        it.start_log()
+        it.serve()
+        at = it.wait_archived()
+        it.run("keep", "pinned", "--at", at)
+        it.write({MONTH_KEY: b"later"})
+
+        pd = "-u", it.cluster.pd
+        scanned = json.loads(self.place.tikv_pitr("verify", "scan", *pd, "--at", "pinned", "--json"))
+        taken = it.json("backup", "txn", *pd, "--at", "pinned", url=f"local://{self.place.path('taken')}")
+        self.assertEqual((scanned["at"]["tso"], taken["at"]["tso"]), (at, at))
+        for unknown in "noon", "-1parsec", "18446744073709551616":
+            self.place.tikv_pitr("verify", "scan", *pd, f"--at={unknown}", ends=(2,))
+
+        printed = it.failure(2, "log", "start", *pd, "--task-name", "other", "--start-ts", "pinned", "--end-ts", "noon")
+        self.assertIn(f"`pinned` means {at}", printed)
+        self.assertIn("The names in the archive are", printed)
+
+    def test_a_pin_with_the_name_of_a_period_is_used_with_a_warning(self) -> None:
+        it = Months(self.place)
+        it.log_a_quarter()
+        self.assertIn("still selects the pin", it.failure(0, "keep", monthly(1), "--at", it.end))
+        it.run("log", "truncate", "--until", it.end, "--keep-monthly", 12, "--yes")
+
+        printed = it.failure(0, "get", MONTH_KEY.decode(), "--at", monthly(1))
+        self.assertIn("too late", printed)
+        self.assertIn(f"also of the long-term state of {last_second(1)}", printed)
+        it.run("release", monthly(1))
+        self.assertEqual(it.scan(monthly(1)), it.expected[monthly(1)])
+
     def test_a_state_of_a_volume_warns_that_the_contents_of_its_files_may_be_gone(self) -> None:
         it = Months(self.place)
         volume = Volume(self.place, it.cluster, "vol")
@@ -178,8 +210,35 @@ class Policy(WithWorkplace):
         left = [file for file in (it.archive / STATES_DIR).rglob("*") if file.is_file() and file.parent.name != "index"]
         self.assertEqual(left, [])
 
+    def test_the_oldest_state_remains_while_a_rule_has_too_few_periods(self) -> None:
+        it = Months(self.place)
+        it.log_a_quarter()
+        it.run("log", "truncate", "--until", it.end, "--keep-monthly", 1, "--keep-yearly", 1, "--yes")
+        it.expected["yearly-oldest"] = it.expected[monthly(1)]
+        self.assert_states(it, ["yearly-oldest", monthly(3)])
+
 
 class Protection(WithWorkplace):
+    def test_a_repair_brings_back_a_lost_state_and_none_that_the_policy_has_deleted(self) -> None:
+        it = Months(self.place)
+        it.keep_a_quarter()
+        copy = f"local://{self.place.path('copy')}"
+        it.run("archive", "copy", "--to", copy)
+        it.run("log", "truncate", "--keep-monthly", 1, "--shorten-policy", "--yes")
+
+        # The repair takes the longer policy of the copy.
+        shutil.rmtree(it.archive / STATES_DIR / "index")
+        it.run("archive", "repair", "--from", copy)
+        self.assertEqual(it.report()["policy"]["monthly"], 12)
+        self.assert_states(it, ["audit", monthly(3)])
+
+        it.run("log", "truncate", "--keep-monthly", 24, "--yes")
+        shutil.rmtree(it.folder_of(last_second(3)))
+        for archive in it.archive, self.place.path("copy"):
+            shutil.rmtree(archive / STATES_DIR / "index")
+        it.run("archive", "repair", "--from", copy)
+        self.assert_states(it, ["audit", monthly(3)])
+
     def test_a_damaged_shared_file_is_reported_for_every_state_and_repaired_from_the_copy(self) -> None:
         it = Months(self.place)
         it.keep_a_quarter()
@@ -220,16 +279,18 @@ class Protection(WithWorkplace):
 
         index.rename(self.place.path("index"))
         self.assert_states(it, QUARTER)
-        printed = it.failure(0, "verify", "data")
-        self.assertEqual(printed.count("long-term state: "), len(QUARTER))
-        self.assertIn("index of the long-term states is missing", printed)
+        self.assertIn(monthly(2), self.place.tikv_pitr("status", "-u", it.cluster.pd, ends=(0, 21)))
+        self.assertEqual(it.json("estimate")["long_term"]["policy"]["monthly"], 12)
         copy = f"local://{self.place.path('copy')}"
         it.run("archive", "copy", "--to", copy)
         self.assert_states(it, QUARTER, copy)
+        self.assertIn("already the name", it.failure(11, "keep", "audit", "--only"))
         self.assertFalse(index.exists(), "readers write no index")
 
-        self.assertIn("already the name", it.failure(11, "keep", "audit", "--only"))
-        self.assertTrue(index.exists())
+        printed = it.failure(0, "verify", "data")
+        self.assertEqual(printed.count("long-term state: "), len(QUARTER))
+        self.assertIn("index of the long-term states is missing", printed)
+        self.assertTrue(index.exists(), "the result is recorded")
         self.assert_states(it, QUARTER)
 
     def test_a_creation_that_another_one_overtakes_uses_its_state(self) -> None:

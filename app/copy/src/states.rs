@@ -16,8 +16,9 @@ use pitr_foundation::time;
 use pitr_storage::SharedStorage;
 use pitr_timeline::running::running;
 use pitr_timeline::snapshot_folders::{self, list_path};
+use pitr_timeline::states::merging::merge;
 use pitr_timeline::states::{
-    Index, KeepPolicy, PolicyChange, State, damage, folder_of, recovery, store,
+    Index, KeepPolicy, PolicyChange, State, damage, folder_of, record, store,
 };
 use pitr_timeline::summary;
 use tokio::time::sleep;
@@ -42,12 +43,7 @@ pub(crate) struct Pass {
 
 /// Copies the states that the copy lacks and would retain. `is_full`: also checks those that it has.
 pub(crate) async fn copy_all(transfer: &Transfer, is_full: bool) -> Result<Pass, Failure> {
-    // Looking for the states of a lost index takes another request.
-    let source = if is_full {
-        recovery::read(&transfer.from).await?
-    } else {
-        store::read(&transfer.from).await?
-    };
+    let source = store::read(&transfer.from).await?;
     let mut pass = Pass::default();
     if source.generation == 0 && source.states.is_empty() {
         return Ok(pass);
@@ -58,7 +54,7 @@ pub(crate) async fn copy_all(transfer: &Transfer, is_full: bool) -> Result<Pass,
     let index = store::update(&transfer.to, |index| {
         raise_policy(index, &source.policy);
         for state in &source.states {
-            recovery::merge(index, state, now);
+            merge(index, state, now);
         }
         Ok(())
     })
@@ -69,7 +65,7 @@ pub(crate) async fn copy_all(transfer: &Transfer, is_full: bool) -> Result<Pass,
     });
     let mut has_copied = false;
     if !wanted.is_empty() {
-        let mut sizes = recovery::sizes(&transfer.to).await?;
+        let mut sizes = store::sizes(&transfer.to).await?;
         for state in &wanted {
             match tolerate(copy_one(transfer, state, &mut sizes).await)? {
                 Ok(()) => has_copied = true,
@@ -90,13 +86,8 @@ pub(crate) async fn copy_all(transfer: &Transfer, is_full: bool) -> Result<Pass,
 
 /// Raises each count to that of another policy, and adopts its time zone.
 pub(crate) fn raise_policy(index: &mut Index, other: &KeepPolicy) {
-    let change = PolicyChange {
-        weekly: Some(other.weekly),
-        monthly: Some(other.monthly),
-        yearly: Some(other.yearly),
-        timezone: Some(other.timezone.clone()),
-        may_shorten: false,
-    };
+    let counts = [other.weekly, other.monthly, other.yearly].map(Some);
+    let change = PolicyChange::raising(counts, Some(other.timezone.as_str()));
     index.policy = change.apply(&index.policy);
 }
 
@@ -110,7 +101,7 @@ pub(crate) fn missing(
     let mut merged = index.clone();
     for state in offered {
         if index.state(&state.folder).is_none() && !is_discarded(state) {
-            recovery::insert(&mut merged, state.clone());
+            merged.insert(state.clone());
         }
     }
     let reasons = merged.reasons(now, is_discarded);
@@ -122,10 +113,7 @@ pub(crate) fn missing(
 
 /// Returns whether retention has not deleted a state meanwhile.
 pub(crate) async fn exists(storage: &SharedStorage, state: &State) -> Result<bool, Failure> {
-    Ok(recovery::read(storage)
-        .await?
-        .state(&state.folder)
-        .is_some())
+    Ok(store::read(storage).await?.state(&state.folder).is_some())
 }
 
 /// Copies a state and enters it. The caller checks its files afterwards, because a truncation may have been deleting shared ones.
@@ -158,10 +146,10 @@ pub(crate) async fn copy_one(
     };
     let index = store::update(&transfer.to, |index| {
         if index.commit(&entry, None) {
-            recovery::merge(index, state, Ts::ZERO);
+            merge(index, state, Ts::ZERO);
         }
         for (other, bytes) in &shared {
-            recovery::retire_shared(index, other, *bytes);
+            index.retire_shared(other, *bytes);
         }
         Ok(())
     })
@@ -171,8 +159,8 @@ pub(crate) async fn copy_one(
         let what = "a truncation of the destination removed it while it was being copied";
         return Err(Damage::new(folder, what).into());
     };
-    let path = recovery::record_path(folder);
-    let record = recovery::encode_record(committed, &index.policy);
+    let path = record::path(folder);
+    let record = record::encode(committed, &index);
     Ok(transfer.put(&path, record.into(), Write::New).await?)
 }
 
@@ -258,7 +246,7 @@ async fn wait_for_truncation(storage: &SharedStorage) -> Result<(), Failure> {
 /// Copies again what the states of the copy have lost. Returns what stays lost, and records it in the index.
 async fn recover(transfer: &Transfer) -> Result<Vec<Damage>, Failure> {
     let index = store::read(&transfer.to).await?;
-    let (mut sizes, mut lost) = (recovery::sizes(&transfer.to).await?, Vec::new());
+    let (mut sizes, mut lost) = (store::sizes(&transfer.to).await?, Vec::new());
     for state in &index.states {
         let found = match unless_refused(tolerate(fill(transfer, state, &mut sizes).await))? {
             Some(Ok(_)) => None,
@@ -268,13 +256,13 @@ async fn recover(transfer: &Transfer) -> Result<Vec<Damage>, Failure> {
                 "the storage refuses to replace a damaged object of this long-term state",
             )),
         };
-        let record = recovery::record_path(&state.folder);
+        let record = record::path(&state.folder);
         if (found.is_none() && sizes.contains_key(&record)) || !exists(&transfer.to, state).await? {
             continue;
         }
         lost.extend(found);
         if !sizes.contains_key(&record) {
-            let bytes = recovery::encode_record(state, &index.policy);
+            let bytes = record::encode(state, &index);
             transfer.put(&record, bytes.into(), Write::New).await?;
         }
     }

@@ -40,6 +40,14 @@ impl<H: Host> Job<H> for StateVerifications {
         self.has_run = true;
         let storage = host.open_archive()?;
         let index = store::read(&storage).await?;
+        if index.is_lost() {
+            // Until it is stored again, every reader has to read the records of all states.
+            let storage = storage.clone();
+            host.execute(Load::Metadata, async move |_| {
+                store::update(&storage, |_| Ok(())).await.map(drop)
+            })
+            .await?;
+        }
         if !states::is_verification_due(&index, time::local_now()) {
             return Ok(());
         }

@@ -13,6 +13,8 @@ use pitr_foundation::StorageUrl;
 use pitr_foundation::cluster::Cluster;
 use pitr_foundation::juicefs::{self, MetadataUrls};
 use pitr_foundation::ranges::{self, RawRange};
+use pitr_foundation::storage::open_task;
+use pitr_foundation::storage_url::environment;
 use pitr_foundation::time::{self, Point, TimeError};
 use pitr_storage::SharedStorage;
 use pitr_timeline::catalog;
@@ -316,6 +318,35 @@ pub async fn point_at(url: &StorageUrl, text: Option<&str>) -> Result<Option<Poi
     or_name_at(point(text), text, url).await.map(Some)
 }
 
+/// [`point_in`] for a command without an archive: a name is looked up in the archives of the log tasks of the cluster.
+pub async fn point_in_cluster(pd: &PdArgs, text: Option<&str>) -> Result<Option<Point>, Failure> {
+    let Some(text) = text else {
+        return Ok(None);
+    };
+    let no_time = match point(text) {
+        Err(failure) if names::is_name(text) => failure,
+        parsed => return parsed.map(Some),
+    };
+
+    let cluster = pd.connect().await?;
+    let (tasks, _) = cluster.tasks.list().await?;
+    let why = "it could not be looked up as a name: the cluster has no log task";
+    let mut found: Result<Point, Failure> = Err(no_time.clone().effect(why));
+    for task in &tasks {
+        let open = || Ok(open_task(&task.info, &environment())?);
+        found = match (found, or_name(Err(no_time.clone()), text, open).await) {
+            (Ok(first), Ok(other)) if first != other => {
+                let what =
+                    format!("`{text}` means different times in the archives of several tasks");
+                return Err(Failure::new(Code::BadTime, what).action("specify one of their TSOs"));
+            }
+            (Ok(first), _) => Ok(first),
+            (Err(_), other) => other,
+        };
+    }
+    found.map(Some)
+}
+
 /// Returns what `text` was `parsed` to. If it is no time, it is looked up as a name in the archive.
 pub async fn or_name_at(
     parsed: Result<Point, Failure>,
@@ -352,6 +383,15 @@ async fn or_name(
 
     if let Some(at) = Box::pin(names::resolve(&archive, text)).await? {
         output::say(&format!("note: `{text}` means {}", time::line(at)));
+        // A pin stays usable while the index of the states cannot be read.
+        if let Ok(Some(state)) = Box::pin(names::resolve_state(&archive, text)).await
+            && state != at
+        {
+            warn(Some(format!(
+                "`{text}` is the name of a pin, which is used, and also of the long-term state of {}. To select the state, specify its TSO",
+                time::line(state)
+            )));
+        }
         return Ok(Point::Tso(at));
     }
     let mut known = Box::pin(names::all(&archive)).await?;

@@ -12,7 +12,7 @@ use pitr_operations::snapshot::backup::estimate::Estimate;
 use pitr_operations::snapshot::backup::{self, Progress, Request, SnapshotReport, folders};
 use pitr_timeline::snapshot_head::wanted;
 
-use super::args::{OutputArgs, PdArgs, RangeArgs, StorageArgs, optional_point};
+use super::args::{OutputArgs, PdArgs, RangeArgs, StorageArgs, point_in_cluster};
 use super::key_args::SnapshotKeyArgs;
 use super::verify_scan::resolve_in_cluster;
 use super::{Outcome, output, progress};
@@ -35,7 +35,8 @@ pub struct Args {
     storage: StorageArgs,
     #[command(flatten)]
     ranges: RangeArgs,
-    /// Point in time of the snapshot: a date and time, `-10m` or a TSO. It must not be before the GC safepoint. Default: now.
+    /// Point in time of the snapshot: a date and time, `-10m`, a TSO, or a name in the archive of the cluster's log. It must not be before
+    /// the GC safepoint. Default: now.
     #[arg(
         long,
         alias = "backupts",
@@ -54,8 +55,8 @@ pub struct Args {
 
 /// Runs the verb. Given again after it was ended, it goes on.
 pub async fn run(args: Args) -> Outcome {
-    let point = optional_point(args.at.as_deref())?;
     let wanted = args.ranges.sorted()?;
+    let point = Box::pin(point_in_cluster(&args.pd, args.at.as_deref())).await?;
     let url = args.key.attach_to(&args.storage.storage)?;
     let (backend, clouds) = url.for_stores().await?;
     let cluster = args.pd.connect().await?;

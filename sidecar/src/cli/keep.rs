@@ -12,7 +12,7 @@ use pitr_restore_worker::Progress;
 use pitr_storage::SharedStorage;
 use pitr_timeline::holds::{self, Hold};
 use pitr_timeline::states::report::CONTENTS_NOTICE;
-use pitr_timeline::states::{Name, StateReport, StatesReport, recovery, with_tso};
+use pitr_timeline::states::{Name, StateReport, StatesReport, names, store, with_tso};
 use pitr_timeline::{Timeline, When, resolve};
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -115,10 +115,10 @@ async fn pin(args: &Args, name: &str) -> Outcome {
     let archive = Archive::open(storage, Env::default()).await?;
     let at = time_of(&Timeline::of(archive.clone()).await?, args).await?;
 
-    let index = recovery::read(archive.storage()).await?;
-    let mut names = index.states.iter().flat_map(|state| &state.names);
+    let index = store::read(archive.storage()).await?;
+    let mut given = index.states.iter().flat_map(|state| &state.names);
     let mut periods = index.states.iter().flat_map(|state| &state.periods);
-    if names.any(|it| it.name == name) || periods.any(|it| it.name() == name) {
+    if given.any(|it| it.name == name) || periods.any(|it| it.name() == name) {
         let what = format!("{name} is already the name of a long-term state");
         return Err(Failure::new(Code::ObjectExists, what)
             .at(&archive.info.uri)
@@ -127,6 +127,12 @@ async fn pin(args: &Args, name: &str) -> Outcome {
     }
 
     let pin = holds::keep(&archive, name, at).await?;
+    // Not refused, because released versions accept these names.
+    if names::is_reserved(name) {
+        args.output.warn(&[format!(
+            "a long-term state may get the name {name} too; `--at {name}` then still selects the pin"
+        )]);
+    }
     show(archive.storage(), args.output, |_| line(&pin)).await
 }
 
@@ -229,7 +235,7 @@ async fn show(
 
 /// Reads the long-term states for a report; `None` if there is nothing to show.
 pub(super) async fn long_term(archive: &Archive) -> Result<Option<StatesReport>, Failure> {
-    let index = recovery::read(archive.storage()).await?;
+    let index = store::read(archive.storage()).await?;
     let report = StatesReport::of(archive, &index, time::local_now());
     Ok((!report.is_empty()).then_some(report))
 }

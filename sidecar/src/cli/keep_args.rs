@@ -24,13 +24,8 @@ pub struct KeepArgs {
 impl KeepArgs {
     /// The change of the stored policy. It lowers no count.
     pub fn change(&self) -> PolicyChange {
-        PolicyChange {
-            weekly: self.keep_weekly,
-            monthly: self.keep_monthly,
-            yearly: self.keep_yearly,
-            timezone: self.keep_timezone.clone(),
-            may_shorten: false,
-        }
+        let counts = [self.keep_weekly, self.keep_monthly, self.keep_yearly];
+        PolicyChange::raising(counts, self.keep_timezone.as_deref())
     }
 }
 

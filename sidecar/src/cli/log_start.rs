@@ -18,7 +18,7 @@ use pitr_operations::status::check;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::args::{OutputArgs, PdArgs, RangeArgs, StorageArgs, optional_end, optional_point};
+use super::args::{OutputArgs, PdArgs, RangeArgs, StorageArgs, optional_end, or_name_at, point_at};
 use super::key_args::KeyArgs;
 use super::{Outcome, backup_txn, output};
 
@@ -40,7 +40,7 @@ pub struct Args {
     /// Name of the task.
     #[arg(long, value_name = "NAME")]
     task_name: String,
-    /// Start of the log: a TSO, a time, or `-10m`. Default: now.
+    /// Start of the log: a TSO, a time, `-10m`, or a name in the archive. Default: now.
     #[arg(
         long,
         value_name = "TIME",
@@ -48,7 +48,7 @@ pub struct Args {
         hide_short_help = true
     )]
     start_ts: Option<String>,
-    /// End of the log: a TSO or a time. Later changes are not logged. Default: none.
+    /// End of the log: a TSO, a time, or a name in the archive. Later changes are not logged. Default: none.
     #[arg(
         long,
         value_name = "TIME",
@@ -145,8 +145,13 @@ pub(super) struct Report {
 /// Runs the verb.
 pub async fn run(args: Args) -> Outcome {
     let wanted = args.ranges.sorted_or_everything()?;
-    let start = optional_point(args.start_ts.as_deref())?;
-    let end = optional_end(args.end_ts.as_deref())?;
+    let archive = &args.storage.storage;
+    let start = point_at(archive, args.start_ts.as_deref()).await?;
+    let end_text = args.end_ts.as_deref();
+    let end = match end_text.zip(optional_end(end_text).transpose()) {
+        Some((text, parsed)) => Some(or_name_at(parsed, text, archive).await?),
+        None => None,
+    };
     let storage_url = args.keys.attach_to(&args.storage.storage)?;
     let cluster = args.pd.connect().await?;
     let source = match args.source {

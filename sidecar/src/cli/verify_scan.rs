@@ -12,7 +12,7 @@ use pitr_timeline::time_gate::Limit;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::args::{OutputArgs, PdArgs, RangeArgs, optional_point};
+use super::args::{OutputArgs, PdArgs, RangeArgs, point_in_cluster};
 use super::{Outcome, progress};
 
 const EXAMPLES: &str = "\
@@ -28,8 +28,8 @@ Two clusters with the same keys and values have the same digest.";
 pub struct Args {
     #[command(flatten)]
     pd: PdArgs,
-    /// Point in time: a date and time (`2026-11-22 09:10:28`, local unless it has an offset), `20:48`, `-10m`, Unix time, a TSO. Default:
-    /// now.
+    /// Point in time: a date and time (`2026-11-22 09:10:28`, local unless it has an offset), `20:48`, `-10m`, Unix time, a TSO, or a name
+    /// in the archive of the cluster's log. Default: now.
     #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
     at: Option<String>,
     #[command(flatten)]
@@ -53,8 +53,8 @@ pub(super) struct Report {
 
 /// Runs the verb.
 pub async fn run(args: Args) -> Outcome {
-    let point = optional_point(args.at.as_deref())?;
     let wanted = args.ranges.sorted_or_everything()?;
+    let point = Box::pin(point_in_cluster(&args.pd, args.at.as_deref())).await?;
     let cluster = args.pd.connect().await?;
     let at = resolve_in_cluster(&cluster, point.unwrap_or(Point::Latest)).await?;
     let digest = {

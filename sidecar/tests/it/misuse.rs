@@ -152,8 +152,9 @@ fn values_of_a_wrong_form_are_refused_before_anything_is_asked() {
         assert!(!with.is_empty(), "no verb has {flag}");
         for (words, _) in with {
             for value in values {
-                // Only the standby knows the archive that may have this name.
-                if words.join(" ") == "standby promote" && flag == "--at" && is_name(value) {
+                // Only the cluster knows the archive that may have this name. `test_long_term_states.py` has an unknown one.
+                let asks_cluster = ["standby promote", "verify scan"].contains(&&*words.join(" "));
+                if asks_cluster && flag == "--at" && is_name(value) {
                     continue;
                 }
                 let mut more = needed(words);

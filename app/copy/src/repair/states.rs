@@ -12,7 +12,7 @@ use pitr_foundation::time;
 use pitr_timeline::snapshot_folders::list_path;
 use pitr_timeline::states::recovery::{self, Unindexed};
 use pitr_timeline::states::store::{self, INDEX_DIR};
-use pitr_timeline::states::{Index, KeepPolicy, State, damage};
+use pitr_timeline::states::{Index, State, damage, record};
 
 use super::{Repair, with_state_in_copy};
 use crate::states::{copy_one, decode_list, exists, missing, optional_objects, raise_policy};
@@ -29,17 +29,19 @@ pub(super) async fn repair(
 ) -> Result<(), Failure> {
     let storage = archive.storage();
     let of_copy = match store::read(&repair.transfer.from).await {
-        // Its files may still be intact.
-        Err(failure) if failure.code == Code::ArchiveDamaged => Index::default(),
+        Err(failure) if failure.code == Code::ArchiveDamaged => {
+            Box::pin(recovery::rebuild(&repair.transfer.from)).await?
+        }
         read => read?,
     };
-    if of_copy.generation == 0 && recovery::is_unused(storage).await? {
+    if of_copy == Index::default() && store::is_unused(storage).await? {
         return Ok(());
     }
     let (mut index, was_lost) = repair_index(repair, &of_copy).await?;
 
-    // Retention deletes no state that the policy retains, so such a state was lost. A name may have been released.
+    // A state that the policy retains was lost, unless an earlier policy has deleted it. A name may have been released.
     let mut offered = of_copy.states;
+    offered.retain(|state| !index.expired.contains(&state.folder));
     if !was_lost {
         offered.iter_mut().for_each(|state| state.names.clear());
     }
@@ -55,7 +57,7 @@ pub(super) async fn repair(
 
     let (mut checked, mut intact, mut remaining) = (Checked::new(), HashSet::new(), Vec::new());
     for state in &index.states {
-        let found = repair_state(repair, state, &index.policy, &mut checked).await?;
+        let found = repair_state(repair, state, &index, &mut checked).await?;
         if found.is_empty() {
             intact.insert(state.folder.clone());
         } else if exists(storage, state).await.unwrap_or(true) {
@@ -92,7 +94,7 @@ async fn repair_index(repair: &Repair, of_copy: &Index) -> Result<(Index, bool),
     let mut index = match store::read(storage).await {
         Err(failure) if failure.code == Code::ArchiveDamaged => {
             let mut index = recovery::rebuild(storage).await?;
-            if of_copy.generation > 0 {
+            if !of_copy.policy.is_empty() {
                 raise_policy(&mut index, &of_copy.policy);
             }
             // Otherwise another repair was faster.
@@ -120,9 +122,13 @@ async fn repair_index(repair: &Repair, of_copy: &Index) -> Result<(Index, bool),
     }
 
     let unindexed = Unindexed::find(storage, &index).await?;
-    let has_lost_entries = was_lost || !unindexed.states.is_empty();
+    let mut lost_entries = unindexed.states.clone();
+    if was_lost {
+        lost_entries.extend_from_slice(&index.states);
+    }
+    let has_lost_entries = was_lost || !lost_entries.is_empty();
     let restore = |index: &mut Index| {
-        if has_lost_entries && of_copy.generation > 0 {
+        if has_lost_entries && !of_copy.policy.is_empty() {
             raise_policy(index, &of_copy.policy);
         }
         unindexed.apply(index);
@@ -133,7 +139,7 @@ async fn repair_index(repair: &Repair, of_copy: &Index) -> Result<(Index, bool),
     } else {
         index = store::update(storage, restore).await?;
     }
-    for state in &unindexed.states {
+    for state in &lost_entries {
         let what = "the index of the long-term states lacks this state";
         repair.note_repaired(Damage::new(&state.folder, what));
     }
@@ -145,7 +151,7 @@ async fn bring_back(repair: &Repair, states: &[State]) -> Result<(), Failure> {
     if states.is_empty() {
         return Ok(());
     }
-    let mut sizes = recovery::sizes(&repair.transfer.to).await?;
+    let mut sizes = store::sizes(&repair.transfer.to).await?;
     for state in states {
         let lost = Damage::new(&state.folder, "this long-term state is missing");
         if repair.write != Write::Never
@@ -163,7 +169,7 @@ async fn bring_back(repair: &Repair, states: &[State]) -> Result<(), Failure> {
 async fn repair_state(
     repair: &Repair,
     state: &State,
-    policy: &KeepPolicy,
+    index: &Index,
     checked: &mut Checked,
 ) -> Result<Vec<Damage>, Failure> {
     let (transfer, path) = (&repair.transfer, list_path(&state.folder));
@@ -203,11 +209,11 @@ async fn repair_state(
     if let Some(found) = found {
         rewrite(repair, found, Bytes::from(state.head.clone())).await?;
     }
-    let record = recovery::read_record(&transfer.to, &state.folder).await?;
+    let record = record::read(&transfer.to, &state.folder).await?;
     if record.is_none() {
-        let path = recovery::record_path(&state.folder);
+        let path = record::path(&state.folder);
         let found = Damage::new(path, "it is missing or damaged");
-        rewrite(repair, found, recovery::encode_record(state, policy)).await?;
+        rewrite(repair, found, record::encode(state, index)).await?;
     }
     if repair.write != Write::Never {
         for path in optional_objects(state) {

@@ -461,13 +461,8 @@ impl Config {
 
     /// The settings for long-term states. They never shorten the stored policy.
     pub fn keep_policy(&self) -> PolicyChange {
-        PolicyChange {
-            weekly: self.keep_weekly,
-            monthly: self.keep_monthly,
-            yearly: self.keep_yearly,
-            timezone: self.keep_timezone.clone(),
-            may_shorten: false,
-        }
+        let counts = [self.keep_weekly, self.keep_monthly, self.keep_yearly];
+        PolicyChange::raising(counts, self.keep_timezone.as_deref())
     }
 
     /// Whether any of them is set.

@@ -21,7 +21,7 @@ pub struct LongTermStatus {
 }
 
 impl LongTermStatus {
-    /// Reads the index, and no file list.
+    /// Reads the index. Only if that is lost, it reads the records and file lists of the states.
     pub async fn read(archive: &Archive, limit: Duration) -> Self {
         let problem = match timeout(limit, store::read(archive.storage())).await {
             Ok(Ok(index)) => {

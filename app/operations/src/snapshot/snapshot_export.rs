@@ -35,7 +35,7 @@ use pitr_timeline::meanwhile::Watch;
 use pitr_timeline::snapshot_folders::{self, folder_of, read_list};
 use pitr_timeline::snapshot_head::Head;
 use pitr_timeline::states::report::CONTENTS_NOTICE;
-use pitr_timeline::states::{STATES_DIR, State, open, recovery};
+use pitr_timeline::states::{STATES_DIR, State, open, store};
 use pitr_timeline::{base, doubts};
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -214,7 +214,7 @@ impl Export {
         let Some(at) = self.at else {
             return Ok(None);
         };
-        let mut states = recovery::read(self.archive.storage()).await?.states;
+        let mut states = store::read(self.archive.storage()).await?.states;
         states.retain(|state| state.at == at && !state.is_discarded(&self.archive));
         Ok(states.into_iter().max_by_key(State::is_sound))
     }

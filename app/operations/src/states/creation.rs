@@ -15,7 +15,7 @@ use pitr_foundation::{json, time};
 use pitr_restore_worker::Progress;
 use pitr_timeline::snapshot_folders::{self, list_path};
 use pitr_timeline::snapshot_head::Head;
-use pitr_timeline::states::{Index, State, damage, new_folder, open, recovery, store};
+use pitr_timeline::states::{Index, State, damage, new_folder, open, store};
 use pitr_timeline::{CheckedState, LogSource, Timeline, When, summary};
 
 use super::files::{self, Shareable, StateFiles};
@@ -66,7 +66,7 @@ impl Creation<'_> {
     /// Returns `None` if the states have changed, so that it has to begin again.
     async fn attempt(&self) -> Result<Option<State>, Failure> {
         let archive = self.timeline.archive();
-        let before = recovery::read_for_change(archive.storage()).await?;
+        let before = store::read(archive.storage()).await?;
         self.new.check_name(archive, &before).await?;
 
         let (folder, after) = match self.named_before_the_log(&before) {

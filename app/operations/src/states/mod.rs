@@ -20,7 +20,7 @@ use pitr_archive::{Archive, Damage};
 use pitr_failure::Failure;
 use pitr_format::Ts;
 use pitr_timeline::Timeline;
-use pitr_timeline::states::{Index, State, recovery, store};
+use pitr_timeline::states::{Index, State, store};
 
 pub use self::creation::create;
 pub use self::labels::NewState;
@@ -37,7 +37,7 @@ const DUE_AFTER_MS: u64 = 28 * DAY_MS;
 /// Removes a name. Returns false if no state has it. The next truncation deletes a state that nothing else retains.
 pub async fn release(archive: &Archive, name: &str) -> Result<bool, Failure> {
     let storage = archive.storage();
-    let before = recovery::read_for_change(storage).await?;
+    let before = store::read(storage).await?;
     if !before.states.iter().any(|it| labels::has_name(it, name)) {
         return Ok(false);
     }

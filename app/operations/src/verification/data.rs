@@ -19,8 +19,8 @@ use pitr_storage::SharedStorage;
 use pitr_timeline::assessment::{self, Assessment, Content};
 use pitr_timeline::meanwhile::Watch;
 use pitr_timeline::repair::{close_filled_gaps, repair};
+use pitr_timeline::states::folder_of;
 use pitr_timeline::states::store::{self, INDEX_DIR};
-use pitr_timeline::states::{folder_of, recovery};
 use pitr_timeline::{Timeline, base, latest};
 
 use super::long_term::{self, StateFindings};
@@ -210,7 +210,7 @@ pub async fn check_with_key(
     let is_log_sound = checked.found.is_sound();
     checked.found.problems.extend(of_snapshots);
     let of_states = |done, total| progress(Stage::LongTerm(done, total));
-    let states = match recovery::read(&storage).await {
+    let states = match store::read(&storage).await {
         Err(failure) if failure.code == Code::ArchiveDamaged => {
             let damage = Damage::new(INDEX_DIR, failure.what);
             checked.found.problems.push(damage);
@@ -218,8 +218,8 @@ pub async fn check_with_key(
         }
         index => {
             let index = index?;
-            if recovery::is_lost(&index) {
-                let warning = "the index of the long-term states is missing; the next truncation rebuilds it from their records";
+            if index.is_lost() {
+                let warning = "the index of the long-term states is missing; a verification or truncation that can write to the archive rebuilds it from their records";
                 checked.found.warnings.push(warning.to_owned());
             }
             Box::pin(long_term::check(

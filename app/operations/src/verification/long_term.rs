@@ -11,9 +11,7 @@ use pitr_restore_worker::RestoreOptions;
 use pitr_restore_worker::restore::{BaseCheck, KnownFiles};
 use pitr_timeline::Timeline;
 use pitr_timeline::snapshot_folders::list_path;
-use pitr_timeline::states::{
-    Index, STATE_RECORD, State, StateDamage, damage, open, recovery, store,
-};
+use pitr_timeline::states::{Index, STATE_RECORD, State, StateDamage, damage, open, record, store};
 
 use super::snapshots::{FilesRead, Progress, SnapshotCheck};
 
@@ -100,7 +98,7 @@ pub(crate) async fn check(
         checked.push((state.clone(), found));
     }
 
-    let current = recovery::read(timeline.storage()).await?;
+    let current = store::read(timeline.storage()).await?;
     checked.retain(|(state, _)| current.state(&state.folder).is_some());
     Ok(StateFindings {
         checked,
@@ -186,8 +184,8 @@ async fn try_store_record(archive: &Archive, state: &State) -> Result<(), Failur
             return Ok(());
         }
     }
-    let policy = store::read(storage).await?.policy;
-    recovery::write_record(storage, state, &policy).await?;
+    let before = store::read(storage).await?;
+    record::write(storage, state, &before).await?;
 
     // A record that is written after a truncation has emptied the folder would be adopted as a state without files.
     let index = store::read(storage).await?;

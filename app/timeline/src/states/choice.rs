@@ -6,7 +6,7 @@ use pitr_format::Ts;
 use pitr_foundation::time::{self, Point};
 
 use super::index::State;
-use super::{names, recovery};
+use super::{names, store};
 use crate::{Begin, Timeline, When};
 
 /// Returns the state of a time before the log, and refuses a time between states. Returns `None` if the log decides.
@@ -21,7 +21,7 @@ pub(crate) async fn before_log(
     };
 
     let has_time = |state: &State| state.at == at || is_printed_as(state, when.point.as_ref());
-    let states = recovery::read(archive.storage()).await?.states;
+    let states = store::read(archive.storage()).await?.states;
     let (discarded_states, states): (Vec<_>, Vec<_>) = states
         .into_iter()
         .partition(|state| state.is_discarded(archive));
@@ -47,7 +47,7 @@ pub async fn with_tso(archive: &Archive, point: Option<Point>) -> Result<Option<
         return Ok(point);
     }
 
-    let mut states = recovery::read(archive.storage()).await?.states;
+    let mut states = store::read(archive.storage()).await?.states;
     states.retain(|state| is_printed_as(state, point.as_ref()) && !state.is_discarded(archive));
     let first = states.iter().map(|state| state.at).min();
     Ok(first.map(Point::Tso).or(point))
@@ -87,7 +87,7 @@ pub(crate) async fn instead_of_log(archive: &Archive, at: Ts, refusal: &Failure)
         return None;
     }
 
-    let mut states = recovery::read(archive.storage()).await.ok()?.states;
+    let mut states = store::read(archive.storage()).await.ok()?.states;
     states.retain(|state| state.at == at && !state.is_discarded(archive));
     states.into_iter().min_by_key(rank)
 }

@@ -12,7 +12,7 @@ use pitr_storage::SharedStorage;
 use tokio::time::timeout;
 
 use super::index::{Index, State, StateDamage};
-use super::{open, recovery, store};
+use super::{open, store};
 use crate::Timeline;
 
 /// How long a reader delays its failure to record it. That reads the list of every state.
@@ -63,7 +63,7 @@ pub(crate) async fn explain(
     mut failure: Failure,
 ) -> Failure {
     let storage = timeline.storage();
-    if let Ok(Ok(index)) = timeout(READER_TIMEOUT, recovery::read(storage)).await
+    if let Ok(Ok(index)) = timeout(READER_TIMEOUT, store::read(storage)).await
         && index.state(&state.folder).is_none()
     {
         failure.code = Code::OutsideWindow;

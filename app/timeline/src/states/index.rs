@@ -3,14 +3,17 @@
 //! A folder is first `unfinished`, then a state, and then `retired`. Only files in retired folders are ever deleted, so a lost index
 //! deletes nothing. All changes can be repeated on their own result.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use pitr_archive::Archive;
 use pitr_format::Ts;
 use serde::{Deserialize, Serialize};
 
 use super::policy::{KeepPolicy, Period, Unit};
-use super::ts_number;
+use super::{STATES_DIR, ts_number};
+
+/// The size of [`Index::expired`] at most: about 60 years of weekly and monthly states.
+const MAX_EXPIRED: usize = 4096;
 
 /// The policy and the states of an archive.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -25,6 +28,12 @@ pub struct Index {
     pub unfinished: BTreeMap<String, u64>,
     /// The folders that are no longer states, with the size of their remaining files. States may still use those.
     pub retired: BTreeMap<String, u64>,
+    /// The folders that were retired since the last complete sweep. Only then can a file have become unused.
+    #[serde(default)]
+    pub unswept: BTreeSet<String>,
+    /// The folders of the states that retention has deleted, so that a repair does not take them for lost ones.
+    #[serde(default)]
+    pub expired: BTreeSet<String>,
 }
 
 /// A snapshot that needs no log.
@@ -92,9 +101,19 @@ impl State {
     pub fn is_sound(&self) -> bool {
         self.damage.is_none() && self.doubt.is_none()
     }
+
+    /// Whether it is sound, and `folder` is another attempt to create a state of its time.
+    pub fn supersedes(&self, folder: &str) -> bool {
+        self.is_sound() && folder.starts_with(&format!("{STATES_DIR}{}-", self.at))
+    }
 }
 
 impl Index {
+    /// Whether the stored index is missing, and this one was derived from the folders of the states.
+    pub fn is_lost(&self) -> bool {
+        self.generation == 0 && *self != Index::default()
+    }
+
     /// Returns the state in a folder.
     pub fn state(&self, folder: &str) -> Option<&State> {
         self.states.iter().find(|state| state.folder == folder)
@@ -122,9 +141,17 @@ impl Index {
         if !has_base || self.unfinished.remove(&state.folder).is_none() {
             return false;
         }
-        let position = self.states.partition_point(|other| other.at <= state.at);
-        self.states.insert(position, state.clone());
+        self.insert(state.clone());
         true
+    }
+
+    /// Adds the entry of a state whose files exist.
+    pub fn insert(&mut self, state: State) {
+        self.unfinished.remove(&state.folder);
+        self.retired.remove(&state.folder);
+        self.expired.remove(&state.folder);
+        let position = self.states.partition_point(|other| other.at <= state.at);
+        self.states.insert(position, state);
     }
 
     /// Gives up a state or an unfinished folder, so that its files are deleted once no state uses them.
@@ -133,13 +160,40 @@ impl Index {
         self.states.retain(|state| state.folder != folder);
         self.unfinished.remove(folder);
         self.retired.entry(folder.to_owned()).or_insert(bytes);
+        self.unswept.insert(folder.to_owned());
+    }
+
+    /// Enters a folder that is no state, but may hold files of states, unless the index knows it.
+    pub fn retire_shared(&mut self, folder: &str, bytes: u64) {
+        let is_known = self.state(folder).is_some()
+            || self.unfinished.contains_key(folder)
+            || self.retired.contains_key(folder);
+        if !is_known {
+            self.retired.insert(folder.to_owned(), bytes);
+            self.unswept.insert(folder.to_owned());
+        }
+    }
+
+    /// Adds to [`Index::expired`], and forgets the oldest entries beyond its limit.
+    pub fn note_expired(&mut self, folders: impl IntoIterator<Item = String>) {
+        self.expired.extend(folders);
+        while self.expired.len() > MAX_EXPIRED {
+            self.expired.pop_first();
+        }
     }
 
     /// Returns what retains each of [`Index::states`] at the time `now`: names of periods, and names of users. A state without any has
     /// expired. One that is not sound, or for which `is_discarded` holds, never takes the place of another.
+    ///
+    /// As in restic, a rule that has fewer periods than its count also retains the oldest state of the policy, as [`Unit::oldest_name`].
     pub fn reasons(&self, now: Ts, is_discarded: impl Fn(&State) -> bool) -> Vec<Vec<String>> {
         let mut reasons = vec![Vec::new(); self.states.len()];
+        let (mut representatives, mut unfilled) = (BTreeSet::new(), Vec::new());
         for unit in Unit::ALL {
+            let mut remaining = self.policy.count(unit);
+            if remaining == 0 {
+                continue;
+            }
             let mut by_label = BTreeMap::<&str, Vec<(usize, &Period)>>::new();
             for (position, state) in self.states.iter().enumerate() {
                 for period in state.periods.iter().filter(|period| period.unit == unit) {
@@ -148,22 +202,35 @@ impl Index {
                 }
             }
 
-            let mut remaining = self.policy.count(unit);
             for mut candidates in by_label.into_values().rev() {
-                if remaining == 0 {
-                    break;
-                }
+                let is_retained = remaining > 0;
                 candidates
                     .sort_by_key(|(position, period)| period.distance(self.states[*position].at));
                 for (position, period) in candidates {
                     let state = &self.states[position];
-                    reasons[position].push(period.name());
-                    if state.is_sound() && !is_discarded(state) {
+                    if is_retained {
+                        reasons[position].push(period.name());
+                    }
+                    if is_discarded(state) {
+                        continue;
+                    }
+                    representatives.insert(position);
+                    if state.is_sound() {
                         // A state in the future comes from a wrong clock, and must not displace real history.
-                        remaining -= u32::from(state.at <= now);
+                        remaining -= u32::from(is_retained && state.at <= now);
                         break;
                     }
                 }
+            }
+            if remaining > 0 {
+                unfilled.push(unit.oldest_name());
+            }
+        }
+
+        let oldest = representatives.first().map(|first| self.states[*first].at);
+        for position in representatives {
+            if Some(self.states[position].at) == oldest && reasons[position].is_empty() {
+                reasons[position].clone_from(&unfilled);
             }
         }
 
@@ -216,6 +283,22 @@ mod tests {
 
         index.states[3].doubt = Some("the log differs".to_owned());
         assert_eq!(retained(&index, Ts::MAX), [false, true, true, true]);
+    }
+
+    #[test]
+    fn a_rule_with_too_few_periods_also_retains_the_oldest_state() {
+        let mut index = four_months();
+        index.policy.yearly = 1;
+        assert_eq!(retained(&index, Ts::MAX), [true, false, true, true]);
+        assert_eq!(index.reasons(Ts::MAX, |_| false)[0], ["yearly-oldest"]);
+
+        // A state that only a name has retained is not one of the policy.
+        index.states[0].periods.clear();
+        assert_eq!(retained(&index, Ts::MAX), [false, true, true, true]);
+
+        let year = Period::containing(Unit::Year, Ts::ZERO, &TimeZone::UTC);
+        index.states[3].periods.extend(year);
+        assert_eq!(retained(&index, Ts::MAX), [false, false, true, true]);
     }
 
     #[test]

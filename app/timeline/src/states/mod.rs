@@ -13,11 +13,13 @@ pub(crate) mod choice;
 pub mod damage;
 pub mod doubt;
 pub mod index;
+pub mod merging;
 pub mod names;
 pub mod open;
 pub mod policy;
 #[cfg(test)]
 mod reading_tests;
+pub mod record;
 pub mod recovery;
 pub mod report;
 pub mod store;

@@ -5,11 +5,11 @@ use std::collections::BTreeSet;
 use pitr_archive::Archive;
 use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
-use pitr_foundation::time::Point;
+use pitr_foundation::time::{self, Point};
 
-use super::index::State;
+use super::index::{Index, State};
 use super::policy::Unit;
-use super::{choice, recovery};
+use super::{choice, store};
 use crate::holds;
 
 pub use crate::holds::is_name;
@@ -20,10 +20,16 @@ pub async fn resolve(archive: &Archive, name: &str) -> Result<Option<Ts>, Failur
     if let Some(pin) = pins.iter().find(|pin| pin.name == name) {
         return Ok(Some(pin.at.ts()));
     }
+    resolve_state(archive, name).await
+}
 
-    let index = recovery::read(archive.storage()).await?;
-    let candidates = index.states.iter().filter_map(|state| {
-        let distance = distance(state, name)?;
+/// Like [`resolve`], but ignores pins.
+pub async fn resolve_state(archive: &Archive, name: &str) -> Result<Option<Ts>, Failure> {
+    let index = store::read(archive.storage()).await?;
+    let states = index.states.iter().zip(as_oldest(archive, &index));
+    let candidates = states.filter_map(|(state, as_oldest)| {
+        let is_meant = as_oldest.iter().any(|own| own == name);
+        let distance = distance(state, name).or(is_meant.then_some((0, state.at)))?;
         let rank = (state.is_discarded(archive), !state.is_sound(), distance);
         Some((rank, state))
     });
@@ -32,6 +38,22 @@ pub async fn resolve(archive: &Archive, name: &str) -> Result<Option<Ts>, Failur
         Some((_, state)) if state.is_discarded(archive) => Err(choice::discarded(archive, state)),
         found => Ok(found.map(|(_, state)| state.at)),
     }
+}
+
+/// Returns the [names](Unit::oldest_name) that each state has as the oldest one.
+fn as_oldest(archive: &Archive, index: &Index) -> Vec<Vec<String>> {
+    let mut reasons = index.reasons(time::local_now(), |state| state.is_discarded(archive));
+    let names = Unit::ALL.map(Unit::oldest_name);
+    for of_state in &mut reasons {
+        of_state.retain(|reason| names.contains(reason));
+    }
+    reasons
+}
+
+/// Whether a name has the form of those that the policy gives to states.
+pub fn is_reserved(name: &str) -> bool {
+    let has_prefix = |unit: &Unit| name.starts_with(&format!("{}-", unit.rule()));
+    Unit::ALL.iter().any(has_prefix)
 }
 
 /// How far a state is from what a name means; `None` if it does not have the name.
@@ -53,11 +75,14 @@ pub fn of(state: &State) -> Vec<String> {
 /// Returns all names that [`resolve`] accepts: those of pins, and then those of states, newest first.
 pub async fn all(archive: &Archive) -> Result<Vec<String>, Failure> {
     let pins = holds::list(archive).await?;
-    let mut states = recovery::read(archive.storage()).await?.states;
+    let index = store::read(archive.storage()).await?;
+    let oldest = as_oldest(archive, &index).concat();
+    let mut states = index.states;
     states.retain(|state| !state.is_discarded(archive));
 
     let mut names: Vec<_> = pins.into_iter().map(|pin| pin.name).collect();
     names.extend(states.iter().rev().flat_map(of));
+    names.extend(oldest);
     let mut seen = BTreeSet::new();
     names.retain(|name| seen.insert(name.clone()));
     Ok(names)
@@ -65,14 +90,13 @@ pub async fn all(archive: &Archive) -> Result<Vec<String>, Failure> {
 
 /// Fails unless a user may give this name to a state.
 pub fn check_new(name: &str) -> Result<(), Failure> {
-    let is_reserved = |unit: &Unit| name.starts_with(&format!("{}-", unit.rule()));
     // The start of an interval may be a day.
     let is_day = ["today", "yesterday"].contains(&name.to_lowercase().as_str());
     let why = if !is_name(name) {
         holds::name_rule()
     } else if is_day || Point::parse(name).is_ok() {
         "it is a point in time".to_owned()
-    } else if Unit::ALL.iter().any(is_reserved) {
+    } else if is_reserved(name) {
         "names that begin with `weekly-`, `monthly-` or `yearly-` are those of periods".to_owned()
     } else {
         return Ok(());

@@ -2,6 +2,7 @@
 
 use pitr_archive::Damage;
 use pitr_archive::snapshots::FileList;
+use pitr_archive::stored::StoredObject;
 use pitr_failure::{Code, Failure, NextCommand, advice};
 use pitr_format::catalog::digest;
 use pitr_foundation::time;
@@ -39,6 +40,18 @@ pub(super) async fn examine_list(
         Ok(_) => Err(Damage::new(path, "the file list is that of another time")),
         Err(error) => Err(Damage::new(path, error)),
     })
+}
+
+/// Returns the files that a state needs, including shared ones; `None` if its list is missing or damaged.
+pub async fn files(
+    storage: &SharedStorage,
+    state: &State,
+) -> Result<Option<Vec<StoredObject>>, Failure> {
+    let Ok(list) = examine_list(storage, state).await? else {
+        return Ok(None);
+    };
+    let stored = |file| StoredObject::of_snapshot_file(&state.folder, file);
+    Ok(Some(list.meta.files.iter().map(stored).collect()))
 }
 
 /// Opens a state for reading its files, with the key of the archive.

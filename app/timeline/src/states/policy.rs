@@ -40,6 +40,11 @@ impl Unit {
             Unit::Year => "yearly",
         }
     }
+
+    /// The name of the oldest state while only this rule's unused count retains it, such as `yearly-oldest`.
+    pub fn oldest_name(self) -> String {
+        format!("{}-oldest", self.rule())
+    }
 }
 
 /// A week, month or year in a time zone.
@@ -192,6 +197,17 @@ pub struct PolicyChange {
 }
 
 impl PolicyChange {
+    /// A change that lowers no count. The counts are in the order of [`Unit::ALL`].
+    pub fn raising([weekly, monthly, yearly]: [Option<u32>; 3], timezone: Option<&str>) -> Self {
+        PolicyChange {
+            weekly,
+            monthly,
+            yearly,
+            timezone: timezone.map(str::to_owned),
+            may_shorten: false,
+        }
+    }
+
     /// Returns the policy that applies afterwards. Without a confirmation, no count decreases.
     pub fn apply(&self, stored: &KeepPolicy) -> KeepPolicy {
         let count = |given: Option<u32>, stored: u32| match given {

@@ -33,7 +33,7 @@ pub struct StatesReport {
 pub struct StateReport {
     /// Its point in time.
     pub at: Shown,
-    /// The periods and names that retain it; `--at` accepts each. If there are none, the next truncation deletes it.
+    /// The periods and names that retain it, or a rule that retains it as the oldest state (`yearly-oldest`); `--at` accepts each. If there are none, the next truncation deletes it.
     pub kept_by: Vec<String>,
     /// The size of all its files.
     pub bytes: u64,

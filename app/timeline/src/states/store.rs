@@ -3,9 +3,11 @@
 //! It is not part of the catalog, whose unknown members released versions drop. A change is committed by the conditional write of the
 //! next generation. Nothing is overwritten, so a second copy stores its index in the same way.
 
+use std::collections::HashMap;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use pitr_failure::{Advice, Code, Failure, NextCommand, advice};
 use pitr_format::catalog::digest;
 use pitr_foundation::json;
@@ -14,7 +16,9 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::time::sleep;
 
+use super::STATES_DIR;
 use super::index::Index;
+use super::recovery::Unindexed;
 
 /// The folder of the generations.
 pub const INDEX_DIR: &str = "tikv-pitr/states/index/";
@@ -58,8 +62,41 @@ pub fn decode<T: DeserializeOwned>(path: &str, bytes: &[u8]) -> Result<Option<T>
     }
 }
 
-/// Reads the index in two requests, or in one if the archive has none.
+/// Returns whether the archive has neither an index nor any object of a state. It takes one request.
+pub async fn is_unused(storage: &SharedStorage) -> Result<bool, Failure> {
+    let first = if_exists(storage.list_after(STATES_DIR, "", 1).await)?;
+    Ok(first.unwrap_or_default().is_empty())
+}
+
+/// Lists the objects of all states and of the index, with their sizes.
+pub async fn sizes(storage: &SharedStorage) -> Result<HashMap<String, u64>, Failure> {
+    let listed = if_exists(storage.list(STATES_DIR).await)?.unwrap_or_default();
+    Ok(listed
+        .into_iter()
+        .map(|object| (object.path, object.size))
+        .collect())
+}
+
+/// Reads the index in three requests, or in one if the archive has nothing of long-term states. If it is [lost](Index::is_lost), returns
+/// what the records of the states say instead. Fails if it is damaged. Writes nothing.
 pub async fn read(storage: &SharedStorage) -> Result<Index, Failure> {
+    if is_unused(storage).await? {
+        return Ok(Index::default());
+    }
+    let mut index = read_stored(storage).await?;
+    if index.generation == 0 {
+        let found = find_unindexed(storage).await?;
+        found.apply(&mut index);
+    }
+    Ok(index)
+}
+
+/// A trait object, so that this rare case does not deepen the future of every reader.
+fn find_unindexed(storage: &SharedStorage) -> BoxFuture<'_, Result<Unindexed, Failure>> {
+    Box::pin(async move { Unindexed::find(storage, &Index::default()).await })
+}
+
+async fn read_stored(storage: &SharedStorage) -> Result<Index, Failure> {
     for attempt in 0..ATTEMPTS {
         let Some(generation) = newest(&list(storage).await?) else {
             return Ok(Index::default());
@@ -97,7 +134,7 @@ pub fn rebuild_advice() -> Advice {
 }
 
 /// Applies `change` to the newest index, and stores the result unless it is the same. `change` may be called several times, also on its
-/// own result. If it fails, that call changes nothing.
+/// own result. If it fails, that call changes nothing. A lost index is stored again in any case.
 pub async fn update(
     storage: &SharedStorage,
     change: impl Fn(&mut Index) -> Result<(), Failure>,
@@ -106,12 +143,19 @@ pub async fn update(
         let stored = read(storage).await?;
         let mut next = stored.clone();
         change(&mut next)?;
-        if next == stored {
+        if next == stored && !stored.is_lost() {
             return Ok(next);
         }
 
         next.generation = stored.generation + 1;
         if write(storage, &next).await? {
+            if stored.is_lost() {
+                tracing::warn!(
+                    states = next.states.len(),
+                    policy = %next.policy,
+                    "the index of the long-term states was missing, and was rebuilt from their records: check the policy"
+                );
+            }
             return Ok(next);
         }
         sleep(PAUSE * attempt).await;

@@ -173,7 +173,7 @@ impl Run<'_> {
         let repaired = Box::pin(repair::run(request, Arc::default())).await;
         succeed(repaired.and_then(|report| report.judge()))?;
         self.report.repairs += 1;
-        self.expected.repair_from(&self.expected_in_copy);
+        // The copy may have months that a shorter policy has deleted here. They stay deleted.
         self.source().require_states(&self.expected).await?;
         self.source().require_restores(&self.expected).await
     }

@@ -69,20 +69,6 @@ impl Expected {
         }
     }
 
-    /// A repair brings back the periods that a longer policy retains again, but no released name.
-    pub fn repair_from(&mut self, copy: &Expected) {
-        let mut merged = self.clone();
-        for (at, labels) in &copy.states {
-            merged.states.entry(*at).or_insert_with(|| Labels {
-                names: BTreeMap::new(),
-                ..labels.clone()
-            });
-        }
-        for (_, at) in merged.names() {
-            self.states.insert(at, merged.states[&at].clone());
-        }
-    }
-
     /// Removes the names that have expired by `now`, and the states that nothing retains.
     pub fn expire(&mut self, now: Ts) {
         for labels in self.states.values_mut() {
@@ -101,8 +87,12 @@ impl Expected {
             weeks.extend(labels.weeks.iter().map(|week| (*week, at)));
             months.extend(labels.months.iter().map(|month| (*month, at)));
             years.extend(labels.years.iter().map(|year| (*year, at)));
-            names.extend(labels.names.keys().map(|name| (name.clone(), at)));
         }
+        let rules = [
+            ("weekly", weeks.len(), self.weekly),
+            ("monthly", months.len(), self.monthly),
+            ("yearly", years.len(), self.yearly),
+        ];
 
         for (week, at) in weeks.into_iter().rev().take(self.weekly as usize) {
             names.push((week.name(), at));
@@ -112,6 +102,26 @@ impl Expected {
         }
         for (year, at) in years.into_iter().rev().take(self.yearly as usize) {
             names.push((format!("yearly-{year}"), at));
+        }
+
+        // restic: if there are not enough snapshots for a rule, the oldest one is kept additionally.
+        let oldest = self.states.iter().find(|(_, labels)| {
+            (self.weekly > 0 && !labels.weeks.is_empty())
+                || (self.monthly > 0 && !labels.months.is_empty())
+                || (self.yearly > 0 && !labels.years.is_empty())
+        });
+        if let Some((&oldest, _)) = oldest
+            && names.iter().all(|(_, at)| *at != oldest)
+        {
+            for (rule, found, count) in rules {
+                if found < count as usize {
+                    names.push((format!("{rule}-oldest"), oldest));
+                }
+            }
+        }
+
+        for (&at, labels) in &self.states {
+            names.extend(labels.names.keys().map(|name| (name.clone(), at)));
         }
         names
     }

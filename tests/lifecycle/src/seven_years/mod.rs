@@ -185,7 +185,7 @@ impl Run<'_> {
         succeed(self.world.host().run_again(&mut self.job).await)?;
         succeed(self.world.host().run(StateVerifications::new()).await)?;
         Box::pin(self.check_retention(&before, is_calm)).await?;
-        // The folder of an interrupted creation is known only to the index, and would remain for good.
+        // After a fault, a state may lack its record until the next truncation, and only the index knows it.
         if is_calm && events.contains(&Event::LostIndex) {
             Box::pin(self.lose_index()).await?;
         }

@@ -30,6 +30,8 @@ const EVENTS: &[(u16, Event)] = &[
     (32, LostFile),
     (36, Shorten(3)),
     (42, Restart(Flags::Full)),
+    // The copy still has the months that were deleted, and the policy would retain them again.
+    (45, LostFile),
     (48, LostIndex),
     // More months become due at once than the policy retains.
     (50, ClockJump(430)),
@@ -93,7 +95,7 @@ fn seven_years_leave_the_states_of_the_calendar_in_an_encrypted_archive_and_its_
         is_encrypted: true,
         ..Setup::default()
     };
-    assert_eq!(assert_holds(&years(setup, true)).repairs, 1);
+    assert_eq!(assert_holds(&years(setup, true)).repairs, 2);
 }
 
 #[test]

@@ -7,7 +7,7 @@ use pitr_archive::verdict::{Facts, Grade};
 use pitr_failure::Failure;
 use pitr_format::Ts;
 use pitr_format::finding::Finding;
-use pitr_timeline::states::{Index, Period, State, Unit, doubt, recovery};
+use pitr_timeline::states::{Index, Period, State, Unit, doubt};
 
 use crate::states::NewState;
 
@@ -93,10 +93,12 @@ impl Cut<'_> {
             .collect();
         let after = with_states(index, &due.states, &is_discarded);
         let reasons = after.reasons(self.now, is_discarded);
+        let as_oldest = Unit::ALL.map(Unit::oldest_name);
         due.states.retain(|new| {
             after.states.iter().zip(&reasons).any(|(state, reasons)| {
                 let is_reason = |period: &Period| reasons.contains(&period.name());
-                state.at == new.at && new.periods.iter().any(is_reason)
+                let is_oldest = as_oldest.iter().any(|name| reasons.contains(name));
+                state.at == new.at && (is_oldest || new.periods.iter().any(is_reason))
             })
         });
         Ok(due)
@@ -137,7 +139,7 @@ pub(super) fn with_states(
                     periods: new.periods.clone(),
                     ..State::default()
                 };
-                recovery::insert(&mut index, state);
+                index.insert(state);
             }
         }
     }
@@ -199,7 +201,14 @@ mod tests {
 
     #[test]
     fn only_the_retained_periods_before_the_cut_are_due_and_only_once() {
-        let index = monthly(2);
+        let mut index = monthly(1);
+        // No year has ended, so the yearly rule retains the oldest state.
+        let found = due(&log(), "04-10T00:00:00", &index);
+        assert_eq!(times(&found), [ts("01-31T23:59:59"), ts("03-31T23:59:59")]);
+        let created = with_states(&index, &found.states, |_| false);
+        assert!(due(&log(), "04-10T00:00:00", &created).states.is_empty());
+
+        (index.policy.monthly, index.policy.yearly) = (2, 0);
         let found = due(&log(), "04-10T00:00:00", &index);
         assert_eq!(times(&found), [ts("02-28T23:59:59"), ts("03-31T23:59:59")]);
 

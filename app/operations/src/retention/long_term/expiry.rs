@@ -3,13 +3,14 @@
 use std::collections::{BTreeMap, HashSet};
 
 use jiff::Timestamp;
-use pitr_archive::Archive;
+use pitr_archive::{Archive, Damage};
 use pitr_failure::Failure;
 use pitr_format::Ts;
 use pitr_foundation::time;
 use pitr_storage::{SharedStorage, if_exists};
 use pitr_timeline::running::Lock;
-use pitr_timeline::states::{Index, STATES_DIR, recovery, store};
+use pitr_timeline::snapshot_folders::list_path;
+use pitr_timeline::states::{Index, damage, open, record, store};
 
 use super::now;
 use crate::retention::removal::{Leftovers, delete_all};
@@ -25,16 +26,16 @@ pub(super) fn expire(index: &mut Index, archive: &Archive) {
         .filter(|(_, reasons)| reasons.is_empty())
         .map(|(state, _)| state.folder.clone())
         .collect();
+    index.note_expired(expired.iter().cloned());
 
     let abandoned_before = time::local_now().earlier(ABANDONED_AFTER_MS);
     for (folder, began) in &index.unfinished {
         // A copy receives all states of its source, even two of one time.
         let is_superseded = archive.catalog().copy.is_none()
-            && index.states.iter().any(|state| {
-                folder.starts_with(&format!("{STATES_DIR}{}-", state.at))
-                    && state.is_sound()
-                    && !state.is_discarded(archive)
-            });
+            && index
+                .states
+                .iter()
+                .any(|state| state.supersedes(folder) && !state.is_discarded(archive));
         if is_superseded || Ts::new(*began) < abandoned_before {
             expired.push(folder.clone());
         }
@@ -65,6 +66,16 @@ pub(in crate::retention) async fn remove_expired(
     let Some(index) = leftovers.note(expired) else {
         return Ok(());
     };
+    // A full storage must not prevent the sweep, and the next truncation tries again.
+    if archive.catalog().copy.is_none()
+        && !index.expired.is_empty()
+        && let Err(failure) = record::store_expired(storage, &index).await
+    {
+        tracing::warn!(
+            reason = failure.one_line(),
+            "cannot update the record of a long-term state, which is needed only if the index is lost"
+        );
+    }
     sweep(storage, &index, lock, leftovers).await
 }
 
@@ -88,7 +99,7 @@ async fn sweep(
     lock: &mut Lock,
     leftovers: &mut Leftovers,
 ) -> Result<(), Failure> {
-    if index.retired.is_empty() {
+    if index.unswept.is_empty() {
         return Ok(());
     }
     let Some(used) = leftovers.note(used_files(storage, index).await) else {
@@ -108,7 +119,7 @@ async fn sweep(
         unused.retain(|path| !is_used(path));
 
         // The record goes first, so that a rebuilt index has no state that lacks files.
-        let record = recovery::record_path(folder);
+        let record = record::path(folder);
         if objects.contains_key(&record) {
             unused.retain(|path| *path != record);
             if !delete_all(storage, lock, leftovers, &[record]).await? {
@@ -122,7 +133,12 @@ async fn sweep(
         }
     }
 
+    let is_complete = used.is_some() && remaining.len() == index.retired.len();
+    let swept = &index.unswept;
     let recorded = store::update(storage, |index| {
+        if is_complete {
+            index.unswept.retain(|folder| !swept.contains(folder));
+        }
         index
             .retired
             .retain(|folder, bytes| match remaining.get(folder) {
@@ -140,18 +156,23 @@ async fn sweep(
     Ok(())
 }
 
-/// Returns the files of all states; `None` if a list is damaged, so that any file may be in use.
+/// Returns the files of all states; `None` if a list is damaged, so that any file may be in use. That is recorded for `status`.
 async fn used_files(
     storage: &SharedStorage,
     index: &Index,
 ) -> Result<Option<HashSet<String>>, Failure> {
     let mut used = HashSet::new();
     for state in &index.states {
-        let Some(files) = recovery::files(storage, state).await? else {
+        let Some(files) = open::files(storage, state).await? else {
             tracing::warn!(
                 folder = state.folder,
                 "the file list of a long-term state is damaged: the files of expired states remain until `archive repair` has replaced it"
             );
+            let found = [Damage::new(
+                list_path(&state.folder),
+                "the file list is damaged",
+            )];
+            Box::pin(damage::record(storage, &found)).await?;
             return Ok(None);
         };
         used.extend(files.into_iter().map(|file| file.path));
@@ -174,8 +195,8 @@ mod tests {
     use pitr_proto::backup::File;
     use pitr_storage::StorageErrorKind;
     use pitr_storage::fault::{Call, Fault, FaultPlan, FaultyStorage, Rule, When};
-    use pitr_timeline::snapshot_folders::{list_path, publish};
-    use pitr_timeline::states::{Name, STATE_RECORD, State, new_folder};
+    use pitr_timeline::snapshot_folders::publish;
+    use pitr_timeline::states::{Name, STATE_RECORD, State, new_folder, recovery};
     use uuid::Uuid;
 
     use super::*;
@@ -210,7 +231,7 @@ mod tests {
         }
         publish(storage, &own, &meta, "test", None).await.unwrap();
 
-        let policy = store::read(storage).await.unwrap().policy;
+        let index = store::read(storage).await.unwrap();
         let state = State {
             at: meta.ts,
             list_digest: digest(&storage.get(&list_path(&own)).await.unwrap()),
@@ -221,7 +242,7 @@ mod tests {
             }],
             ..State::default()
         };
-        let written = recovery::write_record(storage, &state, &policy).await;
+        let written = record::write(storage, &state, &index).await;
         written.unwrap();
         recovery::adopt(storage).await.unwrap();
     }
@@ -290,6 +311,53 @@ mod tests {
         release(&storage, 1).await;
         run(&storage).await.unwrap();
         assert_eq!(objects(&storage, 1).await, ["a.sst", "b.sst", "c.sst"]);
+
+        let index = store::read(&storage).await.unwrap();
+        assert_eq!(index.states[0].damage.as_ref().unwrap().object, path);
+        assert!(index.states[1].is_sound() && !index.unswept.is_empty());
+    }
+
+    #[tokio::test]
+    async fn a_sweep_reads_no_list_unless_a_folder_was_retired() {
+        let storage = three_states().await;
+        release(&storage, 1).await;
+        run(&storage).await.unwrap();
+
+        // A sweep that read this list would record its damage.
+        storage.delete(&list_path(&folder(2))).await.unwrap();
+        let before = store::read(&storage).await.unwrap();
+        assert!(!before.retired.is_empty());
+        remove_retired(&storage).await.unwrap();
+        assert_eq!(store::read(&storage).await, Ok(before));
+    }
+
+    #[tokio::test]
+    async fn the_folders_of_killed_creations_are_found_after_the_loss_of_the_index() {
+        let storage = three_states().await;
+        let repeated = new_folder(Ts::new(3), Uuid::from_u128(1));
+        let paths = [
+            list_path(&repeated),
+            format!("{}a.sst", folder(4)),
+            // This may be a state that has lost its record.
+            list_path(&folder(5)),
+        ];
+        for path in &paths {
+            storage.put(path, "x".into()).await.unwrap();
+        }
+        lose_index(&storage).await;
+        run(&storage).await.unwrap();
+        assert!(list(&storage, &repeated).await.unwrap().is_empty());
+        assert_eq!(objects(&storage, 4).await, ["a.sst"]);
+
+        let backdate = |index: &mut Index| {
+            index.unfinished.values_mut().for_each(|began| *began = 0);
+            Ok(())
+        };
+        store::update(&storage, backdate).await.unwrap();
+        run(&storage).await.unwrap();
+        assert!(objects(&storage, 4).await.is_empty());
+        assert_eq!(objects(&storage, 5).await.len(), 1);
+        assert_eq!(store::read(&storage).await.unwrap().states.len(), 3);
     }
 
     #[tokio::test]

@@ -18,7 +18,7 @@ use pitr_storage::SharedStorage;
 use pitr_timeline::running::Lock;
 use pitr_timeline::snapshot_folders::read_list;
 use pitr_timeline::states::recovery::{self, Unindexed};
-use pitr_timeline::states::{Index, KeepPolicy, PolicyChange, store};
+use pitr_timeline::states::{Index, KeepPolicy, PolicyChange, record, store};
 
 use self::due::{Cut, Due, with_states};
 pub(super) use self::expiry::remove_expired;
@@ -34,7 +34,7 @@ pub async fn store_policy(
 ) -> Result<KeepPolicy, Failure> {
     let mut index = store::read(storage).await?;
     if change.apply(&index.policy) != index.policy {
-        // First, because the policy may differ only because the index was lost.
+        // First, because the policy may differ only because the index has lost entries.
         recovery::adopt(storage).await?;
         index = store::update(storage, |index| apply(change, index)).await?;
         record_policy(storage, &index).await;
@@ -47,7 +47,7 @@ pub async fn store_policy(
 
 /// A full storage must not prevent a truncation, and the next one tries again.
 async fn record_policy(storage: &SharedStorage, index: &Index) {
-    if let Err(failure) = recovery::record_policy(storage, index).await {
+    if let Err(failure) = record::store_policy(storage, index).await {
         tracing::warn!(
             reason = failure.one_line(),
             "cannot write the policy to the records of the long-term states, which are needed only if the index is lost"
@@ -80,13 +80,10 @@ fn now(archive: &Archive) -> Ts {
 /// Deletes the states that have expired although the log is not cut, such as one whose name was released.
 pub(super) async fn expire_without_cut(archive: &Archive) -> Result<(), Failure> {
     let storage = archive.storage();
-    if recovery::is_unused(storage).await? {
-        return Ok(());
-    }
     let stored = store::read(storage).await?;
     let mut expired = stored.clone();
     expiry::expire(&mut expired, archive);
-    if stored.generation > 0 && expired == stored {
+    if !stored.is_lost() && expired == stored {
         return Ok(());
     }
     recovery::adopt(storage).await?;
@@ -132,7 +129,7 @@ impl Retention {
     pub(super) async fn plan_states(&self) -> Result<Option<LongTermPlan>, Failure> {
         let (archive, storage) = (self.timeline.archive(), self.timeline.storage());
         let mut index = Index::default();
-        if !recovery::is_unused(storage).await? {
+        if !store::is_unused(storage).await? {
             index = store::read(storage).await?;
             Unindexed::find(storage, &index).await?.apply(&mut index);
         } else if self.change.apply(&index.policy) == index.policy {
@@ -198,7 +195,7 @@ impl Retention {
         for state in &index.states {
             let known = adopted.state(&state.folder);
             if known.is_some_and(|known| known.doubt != state.doubt) {
-                recovery::write_record(storage, state, &index.policy).await?;
+                record::write(storage, state, &index).await?;
             }
         }
         if !self.is_copy() {
@@ -333,7 +330,7 @@ mod tests {
     async fn states_are_created_before_the_cut_and_only_a_confirmation_deletes_them() {
         let storage = log().await;
         let planned = plan(&storage, Keep::Since(ts("04-11")), monthly(2, false)).await;
-        assert_eq!(recovery::is_unused(&storage).await, Ok(true));
+        assert_eq!(store::is_unused(&storage).await, Ok(true));
         Box::pin(planned.carry_out(|| ())).await.unwrap();
         assert_eq!(labels(&storage).await, ["2020-02", "2020-03"]);
         let february = store::read(&storage).await.unwrap().states.remove(0);
@@ -376,6 +373,30 @@ mod tests {
         Box::pin(planned.carry_out(|| ())).await.unwrap();
         assert_eq!(recovered_policy(&storage).await.monthly, 2);
         assert_eq!(labels(&storage).await, ["2020-02", "2020-03"]);
+    }
+
+    #[tokio::test]
+    async fn the_verification_reads_the_states_of_a_lost_index_and_records_their_damage() {
+        let storage = log().await;
+        let planned = plan(&storage, Keep::Since(ts("04-11")), monthly(12, false)).await;
+        Box::pin(planned.carry_out(|| ())).await.unwrap();
+        let first = store::read(&storage).await.unwrap().states.remove(0);
+        for object in storage.list(store::INDEX_DIR).await.unwrap() {
+            storage.delete(&object.path).await.unwrap();
+        }
+        let list = list_path(&first.folder);
+        storage.put(&list, "damaged".into()).await.unwrap();
+
+        let timeline = open(&storage).await;
+        let dir = tempfile::tempdir().unwrap();
+        let later = Ts::compose(time::local_now().physical_ms() + 30 * 86_400_000, 0);
+        let verifying = states::verify_due(&timeline, dir.path(), later);
+        assert_eq!(Box::pin(verifying).await.unwrap()[0].object, list);
+
+        let index = store::read(&storage).await.unwrap();
+        let sound: Vec<_> = index.states.iter().map(State::is_sound).collect();
+        assert_eq!(sound, [false, true, true]);
+        assert!(!index.is_lost());
     }
 
     #[tokio::test]

@@ -1,0 +1,70 @@
+//! Merges the entries that an archive and its copy have for one state. No I/O.
+
+use pitr_format::Ts;
+
+use super::{Index, Name, State};
+
+/// Adds the periods, the doubt, and the names that are valid at `now`, of another entry for one of the states. Nothing is removed: a
+/// state of another time that has one of the names keeps it as `NAME.<tso>`.
+pub fn merge(index: &mut Index, other: &State, now: Ts) {
+    let Some(own) = index.state_mut(&other.folder) else {
+        return;
+    };
+    for period in &other.periods {
+        let name = period.name();
+        if own.periods.iter().all(|known| known.name() != name) {
+            own.periods.push(period.clone());
+        }
+    }
+    if own.doubt.is_none() {
+        own.doubt.clone_from(&other.doubt);
+    }
+
+    let is_valid = |name: &&Name| name.expires.is_none_or(|expires| now.get() < expires);
+    let names: Vec<_> = other.names.iter().filter(is_valid).collect();
+    for name in &names {
+        match own.names.iter().position(|known| known.name == name.name) {
+            Some(position) => {
+                let known = &mut own.names[position];
+                known.expires = known.expires.zip(name.expires).map(|(a, b)| a.max(b));
+            }
+            None => own.names.push(Name::clone(name)),
+        }
+    }
+    for state in index.states.iter_mut().filter(|state| state.at != other.at) {
+        for known in &mut state.names {
+            if names.iter().any(|name| name.name == known.name) {
+                known.name = format!("{}.{}", known.name, state.at);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_name_that_has_moved_still_retains_its_former_state() {
+        let state = |at: u64, names: &[&str]| State {
+            at: Ts::new(at),
+            folder: at.to_string(),
+            names: names
+                .iter()
+                .map(|name| Name {
+                    name: (*name).to_owned(),
+                    expires: None,
+                })
+                .collect(),
+            ..State::default()
+        };
+        let mut index = Index {
+            states: vec![state(1, &["audit"]), state(2, &[])],
+            ..Index::default()
+        };
+        for _ in 0..2 {
+            merge(&mut index, &state(2, &["audit"]), Ts::ZERO);
+            assert_eq!(index.states, [state(1, &["audit.1"]), state(2, &["audit"])]);
+        }
+    }
+}
