@@ -345,6 +345,7 @@ fn selected_keys(source: &LogSource) -> &[RawRange] {
 async fn earliest(source: &LogSource) -> Result<Option<Ts>, Failure> {
     Ok(match &source.policy.begin {
         Begin::Given(snapshot) => Some(snapshot.ts),
+        Begin::Tables(backup) => Some(backup.ts()),
         Begin::LogOnly => Some(source.timeline.info().log_min()),
         Begin::After(at) => Some(*at),
         Begin::Newest | Begin::Preferred(_) => {

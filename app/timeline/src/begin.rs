@@ -65,6 +65,11 @@ pub(super) async fn choose(
             }
             return as_asked(Some(Base::clone(base)), origin).await;
         }
+        Begin::Tables(backup) => {
+            let base = Box::pin(backup.open(ranges, timeline.tables.clone())).await?;
+            let origin = Origin::snapshot(base.ts, base.ts);
+            return as_asked(Some(base), origin).await;
+        }
         Begin::LogOnly => return as_asked(None, Origin::state(info.log_min())).await,
         Begin::After(at) => return as_asked(None, Origin::state(*at)).await,
         Begin::Preferred(at) => Some(*at),

@@ -27,6 +27,7 @@ use pitr_restore_worker::{Env, Progress, RestoreError, RestoreOptions};
 use super::meanwhile::Watch;
 use super::plan::RestorePlan;
 use super::recovery_window::DamagedSnapshot;
+use super::snapshot_folders::{folder_of, list_path};
 use super::states::report::CONTENTS_NOTICE;
 use super::states::{self, State};
 use super::volumes_read::VolumesRead;
@@ -395,6 +396,12 @@ impl CheckedState {
         if let Some(state) = self.long_term() {
             let explaining = states::damage::explain(&origin.timeline, state, damage, failure);
             return Box::pin(explaining).await;
+        }
+        // A backup of BR may be in a folder of the archive, but no other snapshot replaces it.
+        if folder_of(&list_path(&base.folder)).is_none() {
+            return failure.action(
+                "recover the object from a copy, or specify another full backup with `--snapshot URL`",
+            );
         }
         origin.timeline.record_snapshot_damage(damage).await;
         self.found_damaged_snapshot.store(true, Relaxed);

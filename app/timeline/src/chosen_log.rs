@@ -178,6 +178,8 @@ impl ChosenLog {
             Some(whole) => {
                 let head = match &long_term {
                     Some(state) => Some(states::open::head(archive.storage(), state)?),
+                    // It has checked its keys itself.
+                    None if matches!(policy.begin, Begin::Tables(_)) => None,
                     None => base::head_for(whole, archive).await?,
                 };
                 Some(base_of(

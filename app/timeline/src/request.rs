@@ -9,6 +9,7 @@ use pitr_restore_worker::rewrite::Rewrite;
 use pitr_volume::ranges::{SEPARATOR, range_of};
 use serde::{Deserialize, Serialize};
 
+use super::br::TableBase;
 use super::chosen_log::ChosenLog;
 use super::states::choice;
 use super::{CheckedState, Timeline};
@@ -125,6 +126,8 @@ pub enum Begin {
     Preferred(Ts),
     /// This snapshot.
     Given(Box<Base>),
+    /// A backup of tables. Keys other than the rows that it covers are refused.
+    Tables(TableBase),
     /// Nothing, although the archive may not prove that there was nothing before.
     LogOnly,
     /// What the reader already has of this time: only later changes are read.

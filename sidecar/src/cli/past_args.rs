@@ -12,6 +12,7 @@ use pitr_foundation::StorageUrl;
 use pitr_foundation::time::Point;
 use pitr_operations::past::{Access, Options};
 use pitr_restore_worker::Env;
+use pitr_timeline::br::BrArchive;
 use pitr_timeline::{Begin, LogSource, Policy, When};
 use pitr_volume::path::VolumePath;
 
@@ -103,6 +104,35 @@ impl PastArgs {
             },
             ..LogSource::at(timeline, When::given(at))
         })
+    }
+
+    /// The archive with the backups of tables that BR wrote; `None` if there are none, and [`PastArgs::source`] applies.
+    pub async fn br_archive(&self) -> Result<Option<BrArchive>, Failure> {
+        if self.log_only {
+            return Ok(None);
+        }
+        let env = Env::system(MemoryBudget::new(self.memory.get()));
+        let archive = self.keys.attach_to(&self.storage.storage)?;
+        let key = self.snapshot_keys.read()?;
+        if self.base.is_none() {
+            let storage = archive.open_existing()?;
+            let alone = BrArchive::of_backup(&storage, key.as_ref(), env.clone()).await?;
+            if alone.is_some() {
+                return Ok(alone);
+            }
+        }
+
+        let timeline = storage::timeline(&archive, env, self.options().temp_dir).await?;
+        let location = self
+            .base
+            .as_ref()
+            .map(StorageUrl::open_existing)
+            .transpose()?;
+        let mut opened = BrArchive::of_log(timeline, location.as_ref(), key.as_ref()).await?;
+        if let Some(opened) = &mut opened {
+            opened.accept_gaps = self.accept_gaps;
+        }
+        Ok(opened)
     }
 
     /// How it is read.

@@ -10,7 +10,7 @@ use pitr_storage::SharedStorage;
 use prost::Message;
 
 use super::field_numbers::{DATA_FILES, DDL_INDEX, FILE_INDEX, FILES, META_FILES, SCHEMA_INDEX};
-use super::fields::{self, Value};
+use super::fields::{Fields, Value};
 
 const BACKUP_META: &str = "backupmeta";
 
@@ -70,10 +70,9 @@ impl Check {
         } else {
             &[META_FILES, DATA_FILES]
         };
-        fields::read(storage, &object, wanted, |field, value| {
-            self.visit(field, value)
-        })
-        .await
+        Fields::of(storage, &object)
+            .read(wanted, |field, value| self.visit(field, value))
+            .await
     }
 
     fn visit(&mut self, field: u32, value: Value) -> bool {

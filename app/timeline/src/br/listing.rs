@@ -6,8 +6,8 @@ use pitr_failure::{Code, Exit, Failure};
 use pitr_storage::{ObjectInfo, SharedStorage};
 use serde::{Deserialize, Serialize};
 
-use super::field_numbers::{CLUSTER_ID, END_VERSION, IS_RAW_KV, IS_TXN_KV, START_VERSION};
-use super::fields::{self, Value};
+use super::fields::Fields;
+use super::header::Header;
 
 const PAGE: usize = 1000;
 const MAX_FOLDERS: usize = 10_000;
@@ -177,25 +177,13 @@ fn split(path: &str) -> (&str, &str) {
 }
 
 async fn read_kind(storage: &SharedStorage, meta: &ObjectInfo) -> Result<Kind, Failure> {
-    let mut numbers = [0; IS_TXN_KV as usize + 1];
-    let is_readable = fields::read(storage, meta, &[], |field, value| {
-        if let (Some(slot), Value::Number(number)) = (numbers.get_mut(field as usize), value) {
-            *slot = number;
-        }
-        true
-    })
-    .await?;
-    let number = |field: u32| numbers[field as usize];
-    Ok(match (number(CLUSTER_ID), number(END_VERSION)) {
-        (cluster_id, _) if cluster_id == 0 || !is_readable => Kind::Unreadable,
-        (cluster_id, at @ 1..)
-            if [START_VERSION, IS_RAW_KV, IS_TXN_KV]
-                .iter()
-                .all(|field| number(*field) == 0) =>
-        {
-            Kind::Full { cluster_id, at }
-        }
-        _ => Kind::Other,
+    Ok(match Header::read(Fields::of(storage, meta)).await? {
+        None => Kind::Unreadable,
+        Some(header) if header.is_full() => Kind::Full {
+            cluster_id: header.cluster_id(),
+            at: header.end_version(),
+        },
+        Some(_) => Kind::Other,
     })
 }
 

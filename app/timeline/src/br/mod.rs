@@ -2,11 +2,17 @@
 //!
 //! The coordinator lists them, and pins the log from the oldest one that a retained time needs. Every truncation honors that pin, also in
 //! older versions. The listing is stored in `tikv-pitr/br-backups.json`, from which [`BrWindow`] is derived.
+//!
+//! [`BrArchive`] reads the rows of tables from them.
 
 mod field_numbers;
 mod fields;
 mod files;
+mod header;
 mod listing;
+mod reader;
+mod schema;
+mod table_backup;
 mod window;
 
 use std::collections::BTreeSet;
@@ -24,6 +30,9 @@ use pitr_storage::SharedStorage;
 use serde::{Deserialize, Serialize};
 
 use self::listing::{Folder, Kind};
+pub use self::reader::BrArchive;
+pub use self::schema::{Schema, row_range};
+pub use self::table_backup::{TableBackup, TableBase};
 pub use self::window::{BrExclusion, BrPeriod, BrWindow};
 use crate::holds;
 use crate::time_gate::Limit;
