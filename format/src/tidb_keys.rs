@@ -64,8 +64,17 @@ pub fn is_rewrite(txn_source: u64) -> bool {
 
 /// The key of the version of the schema, which each step of a DDL job raises.
 pub fn schema_version() -> Bytes {
+    single_value("SchemaVersionKey")
+}
+
+/// The key of the description of the step that led to a version of the schema.
+pub fn schema_step(version: u64) -> Bytes {
+    single_value(&format!("Diff:{version}"))
+}
+
+fn single_value(name: &str) -> Bytes {
     let mut key = b"m".to_vec();
-    append_encoded(b"SchemaVersionKey", &mut key);
+    append_encoded(name.as_bytes(), &mut key);
     key.extend(STRING_DATA.to_be_bytes());
     key.into()
 }

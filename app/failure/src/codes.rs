@@ -577,7 +577,7 @@ codes! {
     }
     RestoredAroundGaps = 1512 => Unverified {
         title: "Restored, but changes are missing from the archive",
-        cause: "The archive has gaps, and `--accept-gaps` was specified. Or, since the last snapshot, a range was deleted, files were ingested or the TiDB schema changed, none of which is logged. Or the data has keys that begin with `r`, which older sidecars did not log.",
+        cause: "The archive has gaps, and `--accept-gaps` was specified. Or, since the last snapshot, a range was deleted or files were ingested, neither of which is logged, or a DDL job of TiDB may have bypassed the log. Or the data has keys that begin with `r`, which older sidecars did not log.",
         effect: "The target matches the archive. Keys in a gap may have old values or be missing.",
         action: "List the gaps with `tikv-pitr gaps -s URL`, and compare the affected data with another source before you use the target."
     }
@@ -679,9 +679,9 @@ codes! {
     }
     TidbNotVerified = 1529 => Unverified {
         title: "Restored, but the TiDB data may be inconsistent",
-        cause: "The TiDB schema changed after the snapshot, or a DDL job was running at the restored time.",
-        effect: "The target matches the archive. An index may be empty, and TiDB resumes an unfinished DDL job when it starts.",
-        action: "Restore into a new cluster, to a time before the statement was issued or after the next snapshot. Or restore with `br`."
+        cause: "Since the snapshot, TiDB has built an index by ingesting files, or has run another DDL job that may bypass the log, such as `FLASHBACK CLUSTER`. Or a DDL job was queued or running at the restored time.",
+        effect: "The target matches the archive. The named indexes lack entries, and TiDB resumes an unfinished DDL job when it starts, even one that drops a table.",
+        action: "For an index, run the printed SQL before applications connect; `--dry-run` prints it too. Otherwise restore into a new cluster, to a time before the statement was issued or after the next snapshot."
     }
     FilesInTheWay = 1530 => Conflict {
         title: "The destination contains conflicting files",
@@ -730,6 +730,36 @@ codes! {
         cause: "A worker reads local files, and uses its own credentials and keys, only for the storages in its configuration.",
         effect: "The request was refused.",
         action: "Restart the worker with `--restore-from URL` for the storage, and with `--master-key URL` if the archive is encrypted."
+    }
+    TableNotFound = 1550 => NotFound {
+        title: "The database or table is not in the archive",
+        cause: "The name is misspelled, nothing had it at that time, or a backup of BR has omitted it.",
+        effect: "Nothing was written.",
+        action: "Run `tikv-pitr tables ls -s URL` to list all names with their times."
+    }
+    UnsupportedTable = 1551 => Conflict {
+        title: "The table has an unsupported type or format",
+        cause: "Its definition or one of its rows uses a feature of TiDB that this version does not know.",
+        effect: "No output was completed. Other tables can be read by name.",
+        action: "Upgrade tikv-pitr, or restore the archive into a new cluster and read the table there."
+    }
+    RowsNotInBackup = 1552 => NotFound {
+        title: "The backup of BR lacks the rows of a table",
+        cause: "The backup has a table filter, the table was dropped before the backup and recovered after it, or it was repartitioned during the backup.",
+        effect: "Nothing was written, because the log has only the later changes.",
+        action: "Specify a full backup that contains the table with `--snapshot URL`."
+    }
+    RowsNotVerified = 1553 => Unverified {
+        title: "Written, but the rows may be wrong",
+        cause: "`--accept-gaps` or `--log-only` was specified, or the cluster was changed without logging since the snapshot: by a range delete, an ingest or a flashback.",
+        effect: "The output matches the archive. Rows may be missing or have old values.",
+        action: "Run `tikv-pitr gaps -s URL`, and choose a time before the change or after the next snapshot. Or compare the rows with another source before you use them."
+    }
+    UndecodableRecord = 1554 => Damage {
+        title: "A record of TiDB cannot be decoded",
+        cause: "A row or a record of the catalog is malformed, or does not match the definition of its table.",
+        effect: "No output was completed.",
+        action: "Run `tikv-pitr verify data -s URL`. If the archive is intact, report the problem, and restore into a new cluster to read the table."
     }
     AdminAddressTaken = 1601 => Conflict {
         title: "The status address is in use",
@@ -841,7 +871,7 @@ codes! {
     }
     StandbyOfTidb = 1805 => Conflict {
         title: "A standby of TiDB has limits",
-        cause: "The archive contains TiDB data. The log lacks indexes that were built by ingesting files, and data in PD or TiFlash. After each change of the schema, the standby waits for a snapshot and reloads.",
+        cause: "The archive contains TiDB data. The log lacks indexes that were built by ingesting files, and data in PD or TiFlash. After each DDL statement that may ingest files, such as `ADD INDEX` or `MODIFY COLUMN`, the standby waits for a snapshot and reloads.",
         effect: "Nothing was loaded.",
         action: "Use TiCDC for TiDB. To accept the limits, specify `--accept-tidb`, and start no TiDB server on the standby before its promotion."
     }

@@ -9,13 +9,15 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use pitr_failure::{Advice, Code, Failure};
-use pitr_format::EncodedRange;
+use pitr_format::{EncodedRange, tidb_keys};
 use pitr_foundation::{json, time};
 use pitr_restore_worker::Progress;
+use pitr_restore_worker::browse::versions_of;
 use pitr_restore_worker::digest::quick_digest;
 use pitr_restore_worker::engine::rocks::RocksEngine;
 use pitr_restore_worker::target::EngineTarget;
 use pitr_timeline::completeness::Verdict;
+use pitr_timeline::tidb::{DdlReport, unreadable};
 use pitr_timeline::{CheckedState, LogSource, Writing};
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -52,6 +54,9 @@ pub struct RestoredDirectory {
     /// A warning says that the result may be wrong.
     #[serde(skip)]
     pub has_doubts: bool,
+    /// The DDL jobs of TiDB that affect the restore; absent without TiDB.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub tidb: Option<DdlReport>,
     /// What must be read before the directory is used.
     pub warnings: Vec<Advice>,
 }
@@ -68,7 +73,7 @@ pub async fn restore(
     let mut plan = Identity::open_after(begun.as_ref(), &source).await?;
     refuse_nothing(&plan, options).await?;
     loop {
-        match write(&plan, directory, options, progress.clone()).await {
+        match write(&mut plan, directory, options, progress.clone()).await {
             Err(failure)
                 if begun.is_none()
                     && !progress.target_touched()
@@ -84,7 +89,7 @@ pub async fn restore(
 }
 
 async fn write(
-    plan: &CheckedState,
+    plan: &mut CheckedState,
     directory: &Path,
     options: &Options,
     progress: Arc<Progress>,
@@ -106,17 +111,22 @@ async fn write(
         .report;
     let seconds = began.elapsed().as_secs_f64();
     let at = plan.restored;
-    let read = plan
-        .env
-        .unblock(move || quick_digest(engine.as_ref(), &EncodedRange::ALL, at))
-        .await
-        .map_err(Failure::internal)?;
+    let reading = move || {
+        let has_tidb = versions_of(engine.as_ref(), &tidb_keys::schema_version(), at).next();
+        let digest = quick_digest(engine.as_ref(), &EncodedRange::ALL, at);
+        (digest, has_tidb.is_some())
+    };
+    let (read, has_tidb) = plan.env.unblock(reading).await.map_err(Failure::internal)?;
     let seen = read.map_err(|error| bad(&error))?;
     if Some(seen) != report.expected_scan.quick() {
         let what = "the contents of the directory differ from the archive";
         return Err(Failure::of_path(Code::TargetDiffers, directory, what));
     }
     fs::remove_file(note).map_err(|error| bad(&error))?;
+    if has_tidb {
+        let examined = plan.examine_ddl(&options.temp_dir).await;
+        examined.map_err(|failure| unreadable(&failure))?;
+    }
     Ok(RestoredDirectory {
         archive: plan.slices.uri.clone(),
         directory: directory.display().to_string(),
@@ -126,9 +136,10 @@ async fn write(
         seconds,
         scan_digest: report.expected_scan.to_string(),
         keys: seen.count(),
-        verified: plan.missing_changes().is_none(),
+        verified: plan.why_unverified().is_none(),
         completeness: plan.completeness(),
         has_doubts: !plan.is_exact(),
+        tidb: plan.ddl().cloned(),
         warnings: plan.warnings().iter().map(Advice::from).collect(),
     })
 }

@@ -1,7 +1,7 @@
 //! The steps of every restore, in their order.
 
 use std::collections::BTreeSet;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,6 +20,7 @@ use pitr_restore_worker::{Env, Progress};
 use pitr_storage::cloud::CloudAccess;
 use pitr_timeline::last_proof::{self, Look};
 use pitr_timeline::plan::{LogState, RestorePlan};
+use pitr_timeline::tidb::{may_have_schema, unreadable};
 use pitr_timeline::{CheckedState, KeySelection, LogSource, Warning};
 use tokio::time::sleep;
 
@@ -169,7 +170,15 @@ pub struct Preview {
 /// Plans a restore, also one that would be refused for gaps.
 pub async fn preview(mut source: LogSource, options: &Options) -> Result<Preview, Failure> {
     let accepts_gaps = std::mem::replace(&mut source.policy.accept_gaps, true);
-    let plan = source.open().await?;
+    let mut plan = source.open().await?;
+    if may_have_schema(&plan)
+        && let Err(failure) = plan.examine_ddl(&options.temp_dir).await
+    {
+        tracing::warn!(
+            reason = failure.what,
+            "the archive cannot be searched for DDL jobs of TiDB"
+        );
+    }
     let refusal = match plan.refuse_gaps() {
         Err(missing) if !accepts_gaps => Some(missing),
         _ => refuse_nothing(&plan, options).await.err(),
@@ -186,6 +195,11 @@ pub async fn run(job: Job, events: &dyn Fn(Event<'_>)) -> Result<Restored, Failu
         stop,
     } = job;
     let mut planned = unless_stopped(&stop, plan(&source, &target)).await?;
+    let reviewing = async {
+        planned.plan.review_schema_changes(&options.temp_dir).await;
+        Ok(())
+    };
+    unless_stopped(&stop, Box::pin(reviewing)).await?;
     let (registration, written) = loop {
         let volume = unless_stopped(&stop, prepare(&planned, &target, &options, events)).await?;
         let progress = Arc::new(Progress::default());
@@ -227,7 +241,9 @@ pub async fn run(job: Job, events: &dyn Fn(Event<'_>)) -> Result<Restored, Failu
     match restored.written.proof.clone() {
         Ok(proof) => {
             let searched = restored.plan.find_r_keys(&cluster).await;
-            restored.problem = restored.judge(&proof).and(searched).err();
+            let examining = examine_tidb(&cluster, &mut restored, &options.temp_dir);
+            let examined = Box::pin(examining).await;
+            restored.problem = restored.judge(&proof).and(searched).and(examined).err();
             restored.proof = Some(proof);
         }
         Err(failure) => {
@@ -238,10 +254,6 @@ pub async fn run(job: Job, events: &dyn Fn(Event<'_>)) -> Result<Restored, Failu
             let failure = proof::unverified(failure, at, &keys, &report.expected_scan);
             restored.problem = Some(failure);
         }
-    }
-    if restored.proof.is_some() && restored.plan.log.is_some() && restored.plan.volume.is_none() {
-        let judged = judge_tidb(&cluster, &mut restored).await;
-        restored.problem = restored.problem.or(judged.err());
     }
     restored.is_verified = restored.problem.is_none();
     record(&restored).await;
@@ -520,21 +532,30 @@ impl Restored {
                 .action("remove it with `--remove-volume --yes` and restore it again; make sure that no client mounts it meanwhile"),
             None => failure,
         })?;
-        let Some(missing) = self.plan.missing_changes() else {
+        let Some(missing) = self.plan.why_unverified() else {
             return Ok(());
         };
         let what = format!("restored, but {}", missing.what);
+        if missing.code == Code::TidbNotVerified {
+            return Err(Failure { what, ..missing });
+        }
         Err(Failure::new(Code::RestoredAroundGaps, what).at(missing.place))
     }
 }
 
-/// Fails if the target has data of TiDB that may be wrong although its keys are right.
-async fn judge_tidb(cluster: &Cluster, restored: &mut Restored) -> Result<(), Failure> {
-    let Some(schema) = cluster.kv().tidb_schema().await? else {
+/// Judges the DDL jobs if the target has data of TiDB, which may be wrong although its keys are right.
+async fn examine_tidb(
+    cluster: &Cluster,
+    restored: &mut Restored,
+    temp_dir: &Path,
+) -> Result<(), Failure> {
+    let is_whole_log = restored.plan.log.is_some() && restored.plan.volume.is_none();
+    if !is_whole_log || cluster.kv().tidb_schema().await?.is_none() {
         return Ok(());
-    };
+    }
     restored.warnings.push(tidb::BEFORE_START.into());
-    tidb::judge(&schema, restored.plan.base.as_ref().map(|base| base.ts))
+    let examined = restored.plan.examine_ddl(temp_dir).await;
+    examined.map_err(|failure| unreadable(&failure))
 }
 
 /// Leaves the result in the archive of a log, where `status` finds it.

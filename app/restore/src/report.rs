@@ -8,6 +8,7 @@ use pitr_timeline::CheckedState;
 use pitr_timeline::base::BaseReport;
 use pitr_timeline::completeness::Verdict;
 use pitr_timeline::plan::LogState;
+use pitr_timeline::tidb::DdlReport;
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -50,6 +51,9 @@ pub struct PlanReport {
     /// What the restore takes; absent if it was not estimated.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub estimate: Option<Estimate>,
+    /// The DDL jobs of TiDB that affect the restore; absent without TiDB.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub tidb: Option<DdlReport>,
     /// What must be read before anything is restored.
     pub warnings: Vec<Advice>,
 }
@@ -106,6 +110,9 @@ pub struct RestoreReport {
     /// The snapshot with which the restore began; absent if it began with the log.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub base: Option<BaseReport>,
+    /// The DDL jobs of TiDB that affect the restore; absent without TiDB.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub tidb: Option<DdlReport>,
     /// What must be read before the target is used.
     pub warnings: Vec<Advice>,
     /// RawKV data of the source, which the archive does not hold; absent if `log start` found none.
@@ -172,6 +179,7 @@ impl PlanReport {
             base: plan.base.as_ref().map(BaseReport::of),
             raw_keys: log.raw_keys.clone(),
             estimate: None,
+            tidb: plan.ddl().cloned(),
             warnings: plan.warnings().iter().map(Advice::from).collect(),
         }
     }
@@ -207,6 +215,7 @@ impl Restored {
             completeness: log.completeness.verdict(),
             changes_only: log.changes_only,
             base: self.plan.base.as_ref().map(BaseReport::of),
+            tidb: self.plan.ddl().cloned(),
             warnings: self.warnings.clone(),
             raw_keys: log.raw_keys.clone(),
         })

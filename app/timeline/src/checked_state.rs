@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use pitr_archive::verdict::{Gap, Grade, Verdict};
+use pitr_archive::verdict::{Cause, Gap, Grade, Verdict};
 use pitr_failure::restore::{restore_failure, stopped, target_error};
 use pitr_failure::{Advice, Code, Failure, NextCommand, advice};
 use pitr_format::catalog::{UnloggedChange, UnloggedKind};
@@ -30,6 +30,7 @@ use super::recovery_window::DamagedSnapshot;
 use super::snapshot_folders::{folder_of, list_path};
 use super::states::report::CONTENTS_NOTICE;
 use super::states::{self, State};
+use super::tidb::{self, DdlReport};
 use super::volumes_read::VolumesRead;
 use super::{RequestedTime, Timeline, doubts, summary};
 
@@ -144,6 +145,7 @@ pub struct CheckedState {
     origin: Option<Origin>,
     volumes: Arc<VolumesRead>,
     found_damaged_snapshot: AtomicBool,
+    ddl: Option<DdlReport>,
 }
 
 /// What was decided when a state was taken from a timeline.
@@ -181,6 +183,7 @@ impl CheckedState {
             origin,
             volumes: Arc::default(),
             found_damaged_snapshot: AtomicBool::new(false),
+            ddl: None,
         }
     }
 
@@ -220,6 +223,56 @@ impl CheckedState {
 
     /// Why the restored data is not verified: a gap or a doubtful snapshot that was accepted, or a change past the log that was not.
     pub fn missing_changes(&self) -> Option<Failure> {
+        self.missing_changes_except(|_| false)
+    }
+
+    /// Like [`CheckedState::missing_changes`], with the result of [`CheckedState::examine_ddl`].
+    pub fn why_unverified(&self) -> Option<Failure> {
+        let Some(ddl) = &self.ddl else {
+            return self.missing_changes();
+        };
+        let missing = self.missing_changes_except(|gap| ddl.explains(gap));
+        missing.or_else(|| Some(ddl.failure()?.at(&self.slices.uri)))
+    }
+
+    /// The result of [`CheckedState::examine_ddl`]; `None` before that, and without TiDB.
+    pub fn ddl(&self) -> Option<&DdlReport> {
+        self.ddl.as_ref()
+    }
+
+    /// Reads and judges the DDL jobs of TiDB. If none affects the state, recorded schema changes are removed from its verdict.
+    pub async fn examine_ddl(&mut self, temp_dir: &Path) -> Result<(), Failure> {
+        let (Some(log), None, None) = (&self.plan.log, &self.plan.volume, &self.ddl) else {
+            return Ok(());
+        };
+        let report = Box::pin(tidb::examine(self, log, temp_dir)).await?;
+
+        if let Some(origin) = &mut self.origin
+            && report.as_ref().is_some_and(DdlReport::is_clean)
+        {
+            let verdict = &mut origin.verdict;
+            verdict.findings.retain(|(_, gap)| !is_schema_change(gap));
+            let worst = verdict.findings.iter().map(|(grade, _)| *grade).max();
+            verdict.grade = worst.unwrap_or(Grade::Exact);
+            origin.warnings.retain(|warning| {
+                !matches!(warning, Warning::Unlogged(change) if change.kind == UnloggedKind::SchemaChange)
+            });
+        }
+        self.ddl = report;
+        Ok(())
+    }
+
+    /// Calls [`CheckedState::examine_ddl`] if the verdict has a schema change. After a failure, the verdict stands.
+    pub async fn review_schema_changes(&mut self, temp_dir: &Path) {
+        let has_changes = |verdict: &Verdict| verdict.gaps().any(is_schema_change);
+        if self.verdict().is_some_and(has_changes)
+            && let Err(failure) = self.examine_ddl(temp_dir).await
+        {
+            tracing::warn!(reason = failure.what, "the DDL jobs of TiDB cannot be read");
+        }
+    }
+
+    fn missing_changes_except(&self, is_explained: impl Fn(&Gap) -> bool) -> Option<Failure> {
         let origin = self.origin.as_ref()?;
         let is_accepted = |gap: &Gap| {
             let kind = gap.cause.change().map(|change| change.kind);
@@ -233,7 +286,7 @@ impl CheckedState {
             || recorded.iter().any(r_keys::is_loss);
 
         let mut inexact = origin.verdict.inexact_gaps(had_r_keys);
-        let what = match inexact.find(|gap| !is_accepted(gap)) {
+        let what = match inexact.find(|gap| !is_accepted(gap) && !is_explained(gap)) {
             Some(gap) if gap.cause.is_uncaptured() => Some(gap.cause.to_string()),
             other => other.map(doubts::describe),
         };
@@ -447,6 +500,10 @@ impl CheckedState {
             known_files: writing.known_files.unwrap_or(known_files),
         }
     }
+}
+
+fn is_schema_change(gap: &Gap) -> bool {
+    matches!(gap.cause, Cause::Unlogged(change) if change.kind == UnloggedKind::SchemaChange)
 }
 
 /// Passes nothing on once a volume is known to have been replaced.

@@ -46,6 +46,7 @@ pub mod running;
 pub mod snapshot_folders;
 pub mod states;
 pub mod summary;
+pub mod tidb;
 pub mod time_gate;
 pub mod truncation_point;
 pub mod volumes_read;

@@ -25,6 +25,7 @@ use pitr_restore::{Job, Options, Preview, Restored, Source, StopSignal, TargetCl
 use pitr_restore_worker::restore::Versions;
 use pitr_restore_worker::{Env, Progress};
 use pitr_timeline::plan::RestorePlan;
+use pitr_timeline::tidb::DdlReport;
 use pitr_timeline::{Begin, KeySelection, LogSource, Policy, VolumeRename, When};
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -434,12 +435,14 @@ async fn show_plan(args: &Args) -> Outcome {
             estimate.workers.clear();
         }
         let text = format!(
-            "{}\n{}",
+            "{}\n{}{}",
             plan_text(&plan, args.output.verbose),
-            estimate_text(&estimate)
+            estimate_text(&estimate),
+            repair_text(plan.ddl())
         );
         report.estimate = Some(estimate);
         args.output.show(&Printed::Plan(report), || text)?;
+        output::warn_of(ddl_warning(plan.ddl()));
         output::say("dry run: nothing was written");
         if target.is_some() {
             output::say(
@@ -501,6 +504,22 @@ fn estimate_text(estimate: &Estimate) -> String {
     text
 }
 
+/// The SQL that rebuilds indexes, to follow the other lines.
+fn repair_text(ddl: Option<&DdlReport>) -> String {
+    match ddl.filter(|ddl| !ddl.repair_sql.is_empty()) {
+        Some(ddl) => format!(
+            "\n\n-- After the restore, run this in one session, before applications connect.\n{}",
+            ddl.repair_sql.join("\n")
+        ),
+        None => String::new(),
+    }
+}
+
+fn ddl_warning(ddl: Option<&DdlReport>) -> Option<String> {
+    let failure = ddl?.failure()?;
+    Some(failure.one_line())
+}
+
 const IN_DOUBT: &str = "against the archive, whose completeness is unknown: see the warning";
 const MAY_BE_CLONE: &str = "no, the snapshot may be that of a clone";
 
@@ -525,23 +544,27 @@ pub(super) fn with_method(answer: &str, is_verified: bool, method: Method) -> St
 }
 
 fn print_directory(args: &Args, restored: RestoredDirectory, may_be_clone: bool) -> Outcome {
+    let ddl = ddl_warning(restored.tidb.as_ref());
     let verified = match (restored.verified, restored.has_doubts) {
         (true, false) => "yes",
         (true, true) => IN_DOUBT,
         (false, _) if may_be_clone => MAY_BE_CLONE,
+        (false, _) if ddl.is_some() => "no, see the warnings",
         (false, _) => "no, changes are missing from the archive",
     };
     let digest = args.output.verbose.then_some(restored.scan_digest.as_str());
     let text = format!(
-        "restored:    {} records, {:.1} MB in {:.1} s\n{}",
+        "restored:    {} records, {:.1} MB in {:.1} s\n{}{}",
         restored.records_written,
         restored.bytes_written as f64 / 1e6,
         restored.seconds,
-        result_text(&restored.restored, restored.keys, digest, verified)
+        result_text(&restored.restored, restored.keys, digest, verified),
+        repair_text(restored.tidb.as_ref())
     );
     let (is_whole, warnings) = (restored.verified, restored.warnings.clone());
     args.output.show(&Printed::Directory(restored), || text)?;
     output::warn_of(&warnings);
+    output::warn_of(ddl);
     Ok(if is_whole { Exit::Ok } else { Exit::Unverified })
 }
 
@@ -563,5 +586,13 @@ fn print(args: &Args, restored: &Restored, report: RestoreReport) -> Result<(), 
         let (counters, older) = (&restored.written.report, report.older_versions);
         text = format!("{counters}\nskipped:     {older} older versions\n{text}");
     }
-    args.output.show(&Printed::Restored(report), || text)
+    text.push_str(&repair_text(report.tidb.as_ref()));
+    args.output.show(&Printed::Restored(report), || text)?;
+
+    // Only one failure is printed.
+    let problem = restored.problem.as_ref();
+    if problem.is_some_and(|problem| problem.code != Code::TidbNotVerified) {
+        output::warn_of(ddl_warning(restored.plan.ddl()));
+    }
+    Ok(())
 }

@@ -2,9 +2,11 @@
 
 use pitr_cluster::kv::KvClient;
 use pitr_format::Ts;
+use pitr_format::catalog::{CURRENT, Catalog};
+use pitr_format::key::append_encoded;
 use pitr_proto::backup::BackupMeta;
 use prost::Message;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::command::{Ran, tikv_pitr};
 use crate::pauses::Keys;
@@ -64,6 +66,88 @@ fn a_restore_is_not_verified_with_an_open_ddl_job_or_after_a_change_of_the_schem
         ran.fails_with(23, &["PITR1529", reason]);
         assert!(ran.stdout.contains("verified:    no"), "{}", ran.stdout);
     }
+}
+
+/// Writes a field of a hash of TiDB's schema.
+fn put_field(client: &Client, hash: &str, field: &[u8], value: &Value) {
+    let mut key = b"m".to_vec();
+    append_encoded(hash.as_bytes(), &mut key);
+    key.extend(b"\0\0\0\0\0\0\0h");
+    append_encoded(field, &mut key);
+    client.put(&key, value.to_string().as_bytes());
+}
+
+/// Raises the version of the schema by a step of this type of job.
+fn put_step(client: &Client, version: u64, kind: u8) {
+    let mut key = b"m".to_vec();
+    append_encoded(format!("Diff:{version}").as_bytes(), &mut key);
+    key.extend(b"\0\0\0\0\0\0\0s");
+    client.put(&key, json!({"type": kind}).to_string().as_bytes());
+    client.put(SCHEMA_VERSION, version.to_string().as_bytes());
+}
+
+#[test]
+fn a_logged_job_is_verified_and_an_ingested_index_gets_its_sql() {
+    let (cluster, client, archive, sidecar) = start("unlogged-check-interval = \"0s\"\n");
+    let name = |name: &str| json!({"O": name, "L": name});
+    let table = json!({"id": 7, "name": name("t"), "state": 5,
+        "cols": [{"id": 1, "name": name("n"), "state": 5, "type": {"Tp": 3, "Flen": 11}}],
+        "index_info": [{"id": 1, "idx_name": name("by_n"), "state": 5, "index_type": 1, "idx_cols": [{"name": name("n"), "length": -1}]}]});
+    let database = json!({"id": 2, "db_name": name("shop"), "state": 5});
+    put_field(&client, "DBs", b"DB:2", &database);
+    put_field(&client, "DB:2", b"Table:7", &table);
+    let run_job = |id: u64, kind: u8, reorg: u8| {
+        put_step(&client, id, kind);
+        let job = json!({"id": id, "type": kind, "state": 6, "reorg_meta": {"reorg_tp": reorg},
+            "binlog": {"FinishedTS": client.now().get(), "TableInfo": table}});
+        put_field(&client, "DDLJobHistory", &id.to_be_bytes(), &job);
+        client.now()
+    };
+    let (logged, ingested) = (run_job(2, 3, 0), run_job(3, 7, 2));
+    cluster.wait_checkpoint(ingested);
+    sidecar.stop();
+
+    let ran = restore(&archive, logged);
+    assert!(ran.stdout.contains("verified:    yes"), "{}", ran.stderr);
+
+    let drop_index = "ALTER TABLE `shop`.`t` DROP INDEX `by_n`;";
+    let ran = restore(&archive, ingested);
+    ran.fails_with(23, &["PITR1529", "`by_n` of `shop`.`t`"]);
+    assert!(ran.stdout.contains(drop_index), "{}", ran.stdout);
+
+    let url = archive.url();
+    let plan = tikv_pitr(&["restore", "point", "-s", &url, "--dry-run", "--json"]).json();
+    assert!(plan["tidb"]["repair_sql"].to_string().contains(drop_index));
+}
+
+#[test]
+fn the_coordinator_records_only_jobs_that_may_bypass_the_log() {
+    const ADD_COLUMN: u8 = 5;
+    const ADD_INDEX: u8 = 7;
+    let (cluster, client, archive, sidecar) = start("unlogged-check-interval = \"1s\"\n");
+    let recorded = || {
+        let bytes = std::fs::read(archive.dir().join(CURRENT)).unwrap();
+        Catalog::decode(&bytes).unwrap().unlogged
+    };
+    let version = std::cell::Cell::new(1);
+    let step = |kind| {
+        version.set(version.get() + 1);
+        put_step(&client, version.get(), kind);
+        // The check precedes the checkpoint.
+        cluster.wait_checkpoint(client.now());
+    };
+
+    // One before the first reading of the coordinator is not recorded.
+    wait_until("an index is recorded", || {
+        step(ADD_INDEX);
+        !recorded().is_empty()
+    });
+    // The next reading may still see the last of these steps.
+    step(ADD_COLUMN);
+    let before = recorded();
+    step(ADD_COLUMN);
+    assert_eq!(recorded(), before);
+    sidecar.stop();
 }
 
 #[test]

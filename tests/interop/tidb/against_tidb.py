@@ -88,8 +88,14 @@ class SqlData(WithTikv):
         self.assertEqual(br_calls.replay(self.place, recording), recording["records"])
 
     def check_own_restore(self, expected: dict[str, Any], ts: int) -> None:
-        target = TidbCluster(self.place, "inexact").start_storage()
-        self.guide.run("tikv-pitr restore point", target=target.pd, TIME=self.middle[1], ends=(23,))
+        target = TidbCluster(self.place, "repaired").start_storage()
+        # Which indexes the snapshot has depends on when the coordinator took it.
+        printed = self.guide.run("tikv-pitr restore point", "--json", target=target.pd, TIME=self.middle[1], ends=(0, 23))
+        report, _ = json.JSONDecoder().raw_decode(printed)
+        with target.start_tidb().connect() as connection:
+            for statement in report["tidb"]["repair_sql"]:
+                connection.cursor().execute(statement)
+        self.assert_restored(target, self.middle[0])
         target.destroy()
         target = TidbCluster(self.place, "by-us").start_storage()
         self.guide.run("tikv-pitr restore point", target=target.pd, TIME=ts)

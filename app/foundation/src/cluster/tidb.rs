@@ -1,10 +1,8 @@
-//! What users of TiDB have to know. A restore copies keys, and knows nothing of SQL.
+//! What users of TiDB have to know.
 
 use std::time::Duration;
 
 use pitr_cluster::kv::TidbSchema;
-use pitr_failure::{Code, Failure};
-use pitr_format::Ts;
 use tokio::time::timeout;
 
 use super::Cluster;
@@ -14,8 +12,8 @@ const READ_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// What a log covers of a cluster with TiDB.
 pub const COVERAGE: &str = "the cluster contains TiDB data. The log has its rows and its schema, but not indexes that were built by ingesting \
- files, or data that TiDB stores in PD or TiFlash. A restore is verified only if the schema has not changed since a \
- snapshot. SQL data is best restored by `br`, which needs `br backup full` and `serve --br-backups`; see docs/tidb.md";
+ files, or data that TiDB stores in PD or TiFlash. `restore point` prints the SQL that rebuilds such indexes. \
+ A restore by `br` needs `br backup full` and `serve --br-backups`; see docs/tidb.md";
 
 /// The warning of `status`.
 pub const NO_FULL_BACKUP: &str = "the cluster contains TiDB data, but no full backup of BR is known. `br restore point` needs one, and retention may \
@@ -32,19 +30,4 @@ pub async fn schema(cluster: &Cluster) -> Option<TidbSchema> {
         .await
         .ok()?
         .ok()?
-}
-
-/// Fails if TiDB may be wrong on keys that were restored correctly, from a snapshot of this time or from the log alone.
-pub fn judge(schema: &TidbSchema, snapshot: Option<Ts>) -> Result<(), Failure> {
-    let why = if schema.has_open_job {
-        "a TiDB DDL job was running at that time, and TiDB will continue it, even if it drops a table"
-    } else if schema.changed_at.is_none_or(|at| Some(at) > snapshot) {
-        "the schema of TiDB has changed since the snapshot, so a new index or a changed column may lack its data"
-    } else {
-        return Ok(());
-    };
-    Err(Failure::new(
-        Code::TidbNotVerified,
-        format!("restored, but not verified: {why}"),
-    ))
 }

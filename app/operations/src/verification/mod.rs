@@ -96,6 +96,9 @@ pub async fn run(
     let (restored, mut read) = (plan.restored, ReadAmounts::of(&plan));
     let differing = Mutex::default();
     let checked = loop {
+        if live.is_none() {
+            plan.review_schema_changes(&temp_dir).await;
+        }
         match check(&plan, temp_dir.clone(), live, &differing, progress.clone()).await {
             Ok(verified) => break Ok(verified),
             Err(failure) if failure.code == Code::ClusterDiffers => {

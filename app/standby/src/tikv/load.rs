@@ -58,7 +58,9 @@ pub(super) async fn restore(
         volumes: restored.written.volumes.into_iter().collect(),
         problem: restored
             .problem
-            .filter(|problem| problem.code != Code::TidbNotVerified),
+            .filter(|problem| problem.code != Code::TidbNotVerified)
+            // A standby follows a running job, but a recorded change needs a snapshot.
+            .or_else(|| restored.plan.missing_changes()),
         state: restored.plan,
     }))
 }

@@ -1,5 +1,5 @@
 //! Notices range deletes and ingested files, which no log contains, by the counters of the stores. They name no keys, so only the time
-//! goes into the catalog, and a snapshot of the cluster follows. The same holds for a change of the schema of TiDB.
+//! goes into the catalog, and a snapshot of the cluster follows. The same holds for a change of the schema of TiDB that may bypass the log.
 //!
 //! PD has the counters that were read last ([`COUNTERS`]`<storage>`), so that the next coordinator notices what happened in between.
 //!
@@ -29,6 +29,7 @@ use pitr_foundation::{ranges, time};
 use pitr_operations::snapshot::request::{self, REPEATED_SNAPSHOT_INTERVAL, SnapshotDue};
 use pitr_proto::metapb::Store;
 use pitr_storage::SharedStorage;
+use pitr_timeline::tidb::are_all_logged;
 use pitr_timeline::{base, catalog, doubts, findings};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep};
@@ -228,7 +229,13 @@ impl Watcher {
             && time::lag(now, last_read) < self.interval + MAX_EXPLAINED;
         if is_changed && !is_explained {
             let has_tidb = !self.cluster.etcd.keys(TIDB_SERVERS).await?.is_empty();
-            let changes = changes(&known, &current, now, has_tidb);
+            let mut changes = changes(&known, &current, now, has_tidb);
+            let is_of_schema = |change: &UnloggedChange| change.kind == UnloggedKind::SchemaChange;
+            if let Some(index) = changes.iter().position(is_of_schema)
+                && are_all_logged(&self.cluster, changes[index].from).await
+            {
+                changes.remove(index);
+            }
             let (cluster, task) = (self.cluster.clone(), self.task.info.clone());
             if !changes.is_empty() {
                 let storage = (self.open_storage)(&task)?;

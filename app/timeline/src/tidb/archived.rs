@@ -1,0 +1,168 @@
+//! Reads TiDB's records of a state from its archive, so that a dry run gets the same answer as a restore.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use pitr_archive::scratch::Scratch;
+use pitr_failure::{Code, Failure};
+use pitr_format::catalog::UnloggedKind;
+use pitr_format::{EncodedRange, Ts, tidb_keys};
+use pitr_foundation::ranges::{self, RawRange};
+use pitr_restore_worker::browse::keys_at;
+use pitr_restore_worker::engine::rocks::RocksEngine;
+use pitr_restore_worker::target::EngineTarget;
+use pitr_rows::keys;
+
+use super::DdlReport;
+use super::jobs::{self, Records, Visitor};
+use crate::plan::{LogState, RestorePlan};
+use crate::snapshot_head::{Head, has_all};
+use crate::{Begin, CheckedState, KeySelection, LogSource, Policy, When, Writing, br};
+
+/// Returns false if the key bounds of the slices and files of a plan rule out a schema of TiDB.
+pub fn may_have_schema(plan: &RestorePlan) -> bool {
+    let key = tidb_keys::schema_version();
+    let includes =
+        |first: &[u8], last: &[u8]| *first <= key[..] && (last.is_empty() || key[..] <= *last);
+
+    let mut files = plan.base.iter().flat_map(|base| &base.files);
+    let mut slices = plan.slices.reads.iter().flat_map(|read| read.slices);
+    files.any(|file| includes(&file.start_key, &file.end_key))
+        || slices.any(|slice| {
+            let first = ranges::user_key(&slice.info.start_key).unwrap_or_default();
+            let last = ranges::user_key(&slice.info.end_key).unwrap_or_default();
+            includes(&first, &last)
+        })
+}
+
+/// Judges the DDL jobs of a state. Returns `None` if it has no schema of TiDB.
+pub(crate) async fn examine(
+    state: &CheckedState,
+    log: &LogState,
+    temp_dir: &Path,
+) -> Result<Option<DdlReport>, Failure> {
+    let keys = keys_in(log.timeline.ranges());
+    if keys.is_empty() {
+        return Ok(None);
+    }
+    let mut chosen = source_of(state, log, keys).choose().await?;
+    chosen.plan_by_keys(u64::MAX).await;
+    let part = chosen.check().await?;
+    if part.is_empty() {
+        return Ok(None);
+    }
+
+    let scratch = Scratch::open(temp_dir, state.env.random.as_ref())
+        .map_err(|error| Failure::of_path(Code::BadTempDir, temp_dir, error))?;
+    let dir = scratch.path().join("ddl");
+    let engine =
+        RocksEngine::open(&dir).map_err(|error| Failure::of_path(Code::BadTempDir, &dir, error))?;
+    let target = EngineTarget::new(Arc::new(engine.clone()), state.env.spawner.clone());
+    let writing = Writing {
+        needs_scan_digest: false,
+        ..Writing::default()
+    };
+    let options = part.worker_options(temp_dir.to_owned());
+    part.write_to(&target, writing, options, Arc::default())
+        .await?;
+
+    let (at, since) = (state.restored, complete_until(state, log));
+    let judging = move || jobs::judge(&Fetched { engine, at }, since);
+    let judged = state.env.unblock(judging).await;
+    let Some(mut judgement) = judged.map_err(Failure::internal)?? else {
+        return Ok(None);
+    };
+    if let Some(job) = judgement.column_change.take()
+        && br::has_older_writer(log.timeline.archive(), since).await?
+    {
+        judgement.doubt(format!(
+            "sidecars before 0.2.1 did not log the rows that {job} may have rewritten"
+        ));
+    }
+    Ok(Some(judgement.report))
+}
+
+/// The keys that are judged, in their order; none if the log lacks the version of the schema.
+fn keys_in(logged: &[RawRange]) -> Vec<RawRange> {
+    let version = ranges::of_key(&tidb_keys::schema_version());
+    if !ranges::overlap(logged, &version) {
+        return Vec::new();
+    }
+
+    // Without the tables, an ingested index would count as dropped. Without the jobs, every change of the schema is a doubt.
+    let mut keys = vec![tidb_keys::all_databases(), keys::job_history()];
+    if !has_all(logged, &keys) {
+        keys.clear();
+    }
+    keys.push(version);
+    keys.extend(ranges::within(logged, &tidb_keys::ddl_jobs()));
+    keys
+}
+
+/// Some keys of the same state.
+fn source_of(state: &CheckedState, log: &LogState, keys: Vec<RawRange>) -> LogSource {
+    let begin = match &log.whole_base {
+        _ if state.long_term().is_some() => Begin::Newest,
+        Some(base) if base.storage.uri() == log.timeline.storage().uri() => {
+            Begin::Preferred(base.ts)
+        }
+        Some(base) => Begin::Given(Box::new(base.clone())),
+        None => Begin::LogOnly,
+    };
+    LogSource {
+        timeline: log.timeline.clone(),
+        when: When::at(state.restored),
+        keys: KeySelection::Ranges(keys),
+        policy: Policy {
+            begin,
+            accept_gaps: !log.is_complete(),
+            accept_destroyed: true,
+            snapshot_doubt: None,
+        },
+    }
+}
+
+/// Returns the time up to which the snapshot of a state has what was ingested. A derived one has only what its predecessor had.
+fn complete_until(state: &CheckedState, log: &LogState) -> Ts {
+    if let Some(long_term) = state.long_term() {
+        let head = serde_json::from_str::<Head>(&long_term.head).ok();
+        let made_from = head.and_then(|head| head.made_from);
+        return made_from.map_or(long_term.at, Ts::new);
+    }
+    let Some(origin) = state.verdict().and_then(|verdict| verdict.origin) else {
+        return Ts::ZERO;
+    };
+
+    // `based_on` is too early once retention has deleted that snapshot. But none is derived across a recorded change, and a truncation
+    // deletes those records.
+    let catalog = log.timeline.archive().catalog();
+    let recorded = (catalog.unlogged.iter())
+        .filter(|change| change.kind == UnloggedKind::SchemaChange && change.to <= origin.at)
+        .map(|change| change.to);
+    let known = recorded.fold(origin.based_on.max(catalog.truncated_to), Ts::max);
+    known.min(origin.at)
+}
+
+struct Fetched {
+    engine: RocksEngine,
+    at: Ts,
+}
+
+impl Records for Fetched {
+    fn visit(&self, range: &RawRange, after: Ts, visitor: Visitor<'_>) -> Result<(), Failure> {
+        for range in EncodedRange::of_user_keys(std::slice::from_ref(range)) {
+            for key in keys_at(&self.engine, &range, [self.at]) {
+                let key = key.map_err(Failure::internal)?;
+                let [version] = &key.versions;
+                let Some(version) = version.as_ref().filter(|it| it.committed > after) else {
+                    continue;
+                };
+                let value = key.value(&self.engine, Some(version));
+                if let Some(value) = value.map_err(Failure::internal)? {
+                    visitor(&key.user_key, version.committed, &value);
+                }
+            }
+        }
+        Ok(())
+    }
+}

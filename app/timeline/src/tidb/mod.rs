@@ -1,0 +1,25 @@
+//! Decides whether TiDB's DDL statements leave a restore exact.
+//!
+//! | module | |
+//! |---|---|
+//! | `effect` | which kinds of job are entirely in the log. Both of the following use only this list |
+//! | `schema_steps` | for the coordinator, which records no schema change that consists of such jobs |
+//! | `archived`, `jobs` | for a restore, which judges each job that has finished since its snapshot |
+//! | `rebuild` | the SQL for indexes whose entries were ingested |
+//!
+//! The coordinator sees only the kind of a job, and older versions recorded every schema change. So `status`, retention, derived
+//! snapshots and standbys may take a time for inexact that a restore proves to be exact.
+
+mod archived;
+mod effect;
+mod jobs;
+mod rebuild;
+mod report;
+mod schema_steps;
+#[cfg(test)]
+mod tests;
+
+pub(crate) use self::archived::examine;
+pub use self::archived::may_have_schema;
+pub use self::report::{DdlReport, RunningJob, unreadable};
+pub use self::schema_steps::are_all_logged;

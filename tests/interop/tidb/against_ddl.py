@@ -1,0 +1,168 @@
+"""The verdict of `restore point` across the DDL statements of a real TiDB, and the SQL that it prints."""
+
+import json
+import subprocess
+import unittest
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any
+
+from harness.workplace import TARGET, Failure, say, wait_until
+from interop.launchers.programs import program
+from interop.launchers.tidb import TidbCluster
+from interop.tidb.guide import SECONDS, Guide
+from interop.tidb.workload import contents
+from interop.tikv.against_tikv import WithTikv
+
+PLAIN = "dropped", "truncated", "recovered", "altered", "moved", "gone", "emptied", "failed", "rewritten", "narrowed", "swapped", "blocked"
+ROWS = "WITH RECURSIVE c (n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM c WHERE n < 20) SELECT n, n, CONCAT('Note ', n % 5) FROM c"
+COLUMNS = "id INT NOT NULL, n INT, note VARCHAR(40)"
+
+TABLES = f"""
+CREATE DATABASE shop; CREATE DATABASE shop_other; USE shop;
+{"".join(f"CREATE TABLE {name} ({COLUMNS}); INSERT INTO {name} {ROWS};" for name in (*PLAIN, "parent", "child"))}
+CREATE TABLE hashed ({COLUMNS}, KEY by_n (n)) PARTITION BY HASH (id) PARTITIONS 2; INSERT INTO hashed {ROWS};
+CREATE TABLE parts ({COLUMNS}) PARTITION BY RANGE (id) (PARTITION a VALUES LESS THAN (100), PARTITION b VALUES LESS THAN (200));
+INSERT INTO parts {ROWS};
+ALTER TABLE rewritten ADD INDEX by_n (n), ADD INDEX untouched (id); ALTER TABLE narrowed ADD INDEX by_n (n)
+"""
+
+LOGGED = """
+USE shop; CREATE TABLE fresh (id INT PRIMARY KEY, n INT, KEY (n)); INSERT INTO fresh VALUES (1, 1); CREATE VIEW seen AS SELECT * FROM fresh;
+DROP TABLE dropped; TRUNCATE TABLE truncated; DROP TABLE recovered; RECOVER TABLE recovered; RENAME TABLE fresh TO shop_other.fresh;
+ALTER TABLE altered ADD COLUMN extra INT DEFAULT 7; ALTER TABLE altered DROP COLUMN note;
+ALTER TABLE hashed PARTITION BY KEY (id) PARTITIONS 3; ALTER TABLE hashed REMOVE PARTITIONING
+"""
+
+# The coordinator records these, because their kinds may ingest files.
+LOGGED_THIS_TIME = """
+USE shop; ALTER TABLE altered MODIFY COLUMN n VARCHAR(10); ALTER TABLE altered ADD COLUMN a INT, ADD COLUMN b INT;
+SET GLOBAL tidb_enable_dist_task = OFF; SET GLOBAL tidb_ddl_enable_fast_reorg = OFF; ALTER TABLE altered ADD INDEX by_id (id);
+SET GLOBAL tidb_ddl_enable_fast_reorg = ON; SET GLOBAL tidb_enable_dist_task = ON
+"""
+
+INGESTING = """
+USE shop; ALTER TABLE parent ADD PRIMARY KEY (id) NONCLUSTERED;
+ALTER TABLE child ADD CONSTRAINT of_parent FOREIGN KEY (id) REFERENCES parent (id) ON DELETE CASCADE;
+ALTER TABLE moved ADD UNIQUE INDEX by_n (n) COMMENT 'it''s', ADD INDEX prefix (note(4)) INVISIBLE, ADD INDEX gone (id);
+ALTER TABLE moved ADD INDEX lowered ((LOWER(note))); ALTER TABLE moved DROP INDEX gone; ALTER TABLE moved RENAME INDEX prefix TO `a``b`;
+RENAME TABLE moved TO shop_other.arrived;
+ALTER TABLE gone ADD INDEX (n); DROP TABLE gone; ALTER TABLE emptied ADD INDEX (n); TRUNCATE TABLE emptied;
+ALTER TABLE rewritten MODIFY COLUMN n VARCHAR(10); ALTER TABLE narrowed MODIFY COLUMN n INT UNSIGNED;
+ALTER TABLE parts ADD INDEX by_n (n); ALTER TABLE swapped ADD INDEX by_n (n); ALTER TABLE parts EXCHANGE PARTITION a WITH TABLE swapped;
+INSERT INTO shop_other.arrived VALUES (21, 21, 'Later')
+"""
+
+INCOMPLETE = {
+    "`PRIMARY` of `shop`.`parent`",
+    "`of_parent` of `shop`.`child`",
+    *(f"{index} of `shop_other`.`arrived`" for index in ("`by_n`", "`a``b`", "`lowered`")),
+    *(f"`by_n` of `shop`.`{table}`" for table in ("rewritten", "narrowed", "parts", "swapped")),
+}
+
+
+def definitions(cluster: TidbCluster) -> dict[str, list[str]]:
+    """A rebuilt index comes last, so the order of the lines is ignored."""
+    shown = {table: cluster.sql(f"SHOW CREATE TABLE {table}")[0][1] for table in contents(cluster)}
+    return {table: sorted(line.rstrip(",") for line in text.splitlines()) for table, text in shown.items()}
+
+
+class AcrossDdl(WithTikv):
+    def test_the_log_of_a_sidecar(self) -> None:
+        self.run_all(has_sidecar=True)
+
+    def test_the_log_of_tikv(self) -> None:
+        self.run_all(has_sidecar=False)
+
+    def run_all(self, has_sidecar: bool) -> None:
+        program("tidb"), program("br")
+        self.guide = guide = Guide(self.place, has_sidecar)
+        source = guide.source
+        source.sql(TABLES)
+        # RECOVER TABLE needs a safe point, which TiDB stores only in its first round of GC.
+        source.sql("INSERT IGNORE INTO mysql.tidb (variable_name, variable_value) VALUES ('tikv_gc_safe_point', '20200101-00:00:00 +0000')")
+        guide.wait_for_schema_check()
+
+        # The restores begin here, whichever snapshots the coordinator takes later.
+        self.snapshot = f"local://{self.place.path('snapshot')}"
+        self.place.tikv_pitr("backup", "txn", "-u", source.pd, "-s", self.snapshot)
+
+        source.sql(LOGGED + ";" + LOGGED_THIS_TIME)
+        logged = contents(source), guide.client.now()
+        running = self.time_within_a_job()
+
+        with self.assertRaisesRegex(Failure, "Duplicate"):
+            source.sql("ALTER TABLE shop.failed ADD UNIQUE INDEX (note)")
+        source.sql(INGESTING)
+        ingested = contents(source), definitions(source), guide.client.now()
+        guide.wait_for_schema_check()
+        guide.lose_source()
+
+        self.check_logged(*logged)
+        self.check_running(running, logged[1])
+        self.check_ingested(*ingested)
+
+    def time_within_a_job(self) -> int:
+        """A job waits for the transactions that have used its table."""
+        source = self.guide.source
+        with source.connect() as other, ThreadPoolExecutor(1) as pool:
+            source.sql("BEGIN; SELECT * FROM shop.blocked")
+            try:
+                job = pool.submit(other.cursor().execute, "ALTER TABLE shop.blocked ADD COLUMN late INT")
+                with source.connect() as watcher:
+                    wait_until("the job runs", 300, lambda: watcher.cursor().execute("SELECT job_id FROM mysql.tidb_ddl_job"))
+                at: int = self.guide.client.now()
+            finally:
+                source.sql("COMMIT")
+            job.result()
+        return at
+
+    def restore(self, at: int, *flags: str, code: int = 0) -> subprocess.CompletedProcess[str]:
+        command = [str(TARGET / "tikv-pitr"), "restore", "point", "-s", self.guide.archive, "--snapshot", self.snapshot, "--at", str(at), *flags]
+        done = subprocess.run(command, capture_output=True, text=True, timeout=SECONDS, check=False)
+        self.assertEqual(done.returncode, code, done.stderr)
+        return done
+
+    def dry_run(self, at: int) -> Any:
+        return json.loads(self.restore(at, "--dry-run", "--json").stdout)["tidb"]
+
+    def assert_restored(self, target: TidbCluster, expected: dict[str, Any]) -> None:
+        self.assertEqual(contents(target), expected)
+        for table in expected:
+            target.sql(f"ADMIN CHECK TABLE {table}")
+        say(f"{target.name}: {len(expected)} tables are equal")
+
+    def check_logged(self, expected: dict[str, Any], at: int) -> None:
+        target = TidbCluster(self.place, "logged").start_storage()
+        self.assertIn("verified:    yes", self.restore(at, "-u", target.pd).stdout)
+        self.assert_restored(target.start_tidb(), expected)
+        target.destroy()
+
+    def check_running(self, at: int, earlier: int) -> None:
+        report = self.dry_run(at)
+        self.assertEqual([job["statement"] for job in report["running_jobs"]], ["ALTER TABLE shop.blocked ADD COLUMN late INT"])
+        before = report["before_running_jobs"]["tso"]
+        self.assertTrue(earlier <= before < at)
+        self.assertEqual(self.dry_run(before), {"incomplete_indexes": [], "repair_sql": [], "running_jobs": [], "doubts": []})
+        self.assertIn("ADD COLUMN late", self.restore(at, "--to", f"rocksdb:{self.place.path('running')}", code=23).stderr)
+
+    def check_ingested(self, expected: dict[str, Any], expected_definitions: dict[str, list[str]], at: int) -> None:
+        report = self.dry_run(at)
+        self.assertEqual((set(report["incomplete_indexes"]), report["doubts"]), (INCOMPLETE, []))
+
+        target = TidbCluster(self.place, "ingested").start_storage()
+        restored = self.restore(at, "-u", target.pd, code=23)
+        self.assertIn("PITR1529", restored.stderr)
+        self.assertIn("\n".join(report["repair_sql"]), restored.stdout)
+        with self.assertRaisesRegex(Failure, "inconsisten"):
+            target.start_tidb().sql("ADMIN CHECK TABLE shop.parent")
+
+        with target.connect() as connection:
+            for statement in report["repair_sql"]:
+                connection.cursor().execute(statement)
+        self.assert_restored(target, expected)
+        self.assertEqual(definitions(target), expected_definitions)
+        self.assertEqual(target.sql("DELETE FROM shop.parent WHERE id = 1; SELECT id FROM shop.child WHERE id = 1"), [])
+
+
+if __name__ == "__main__":
+    unittest.main()
