@@ -7,7 +7,7 @@ use pitr_format::{Ts, tidb_keys};
 use pitr_foundation::ranges::{self, RawRange};
 use pitr_foundation::time;
 use pitr_rows::catalog::{Database, Table};
-use pitr_rows::job::{Job, JobKind, ReorgKind};
+use pitr_rows::job::{Job, JobKind, ReorgKind, SubJob};
 use pitr_rows::keys::{self, MetaKey};
 use pitr_rows::row::Decoder;
 use pitr_rows::sql::{identifier, qualified};
@@ -177,7 +177,9 @@ impl Judgement {
             return self.doubt(format!("{name} has ingested files into an unknown table"));
         };
         // Rebuilding too many indexes only takes longer.
-        let indexes = job.ingested_indexes().ok().filter(|ids| !ids.is_empty());
+        let are_all_named = !job.sub_jobs().iter().any(hides_indexes);
+        let named = job.ingested_indexes().ok();
+        let indexes = named.filter(|ids| are_all_named && !ids.is_empty());
         let indexes =
             indexes.unwrap_or_else(|| table.indexes.iter().map(|index| index.id).collect());
         for place in places_of(table) {
@@ -255,6 +257,13 @@ impl Judgement {
 fn places_of(table: &Table) -> Vec<i64> {
     let partitions = table.partitions().iter().map(|partition| partition.id);
     partitions.chain([table.id]).collect()
+}
+
+/// A column change that rewrites only indexes does not record their IDs. The arguments are an object or, in version 1, a list.
+fn hides_indexes(part: &SubJob) -> bool {
+    let ids = part.raw_args.get("new_index_ids").or(part.raw_args.get(2));
+    let has_ids = ids.is_some_and(|ids| ids.get(0).is_some());
+    part.kind == JobKind::MODIFY_COLUMN && part.reorg_kind == ReorgKind::INGEST && !has_ids
 }
 
 fn statement_of(job: &Job) -> String {

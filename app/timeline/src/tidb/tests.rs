@@ -159,8 +159,10 @@ fn a_part_of_a_job_that_does_not_name_its_indexes_makes_all_incomplete() {
     let tables = [table(7, "t", &[(1, "old"), (2, "new")])];
     let mut several = job(61, (110, 120));
     several["binlog"]["TableInfo"] = tables[0].clone();
-    several["multi_schema_info"] =
-        json!({"sub_jobs": [{"type": 5, "state": 4}, {"type": 12, "state": 4, "reorg_tp": 2}]});
+    several["multi_schema_info"] = json!({"sub_jobs": [
+        {"type": 7, "state": 4, "reorg_tp": 2, "raw_args": {"index_args": [{"index_id": 2}]}},
+        {"type": 12, "state": 4, "reorg_tp": 2, "raw_args": {"index_ids": [3]}},
+    ]});
     assert_eq!(incomplete(&tables, several).len(), 2);
 }
 
