@@ -761,6 +761,12 @@ codes! {
         effect: "No output was completed.",
         action: "Run `tikv-pitr verify data -s URL`. If the archive is intact, report the problem, and restore into a new cluster to read the table."
     }
+    ExportDirectoryInUse = 1560 => Conflict {
+        title: "The directory for the export is in use",
+        cause: "It contains other files, possibly a complete export, or another export is writing into it.",
+        effect: "Nothing was exported, and its files are unchanged.",
+        action: "Set `--to` to an empty or a new directory."
+    }
     AdminAddressTaken = 1601 => Conflict {
         title: "The status address is in use",
         cause: "Another process, possibly another `serve`, listens on the address.",

@@ -5,7 +5,7 @@ use clap::Command;
 const GROUPS: &[(&str, &[&str])] = &[
     (
         "Start here",
-        &["serve", "status", "restore", "verify", "volumes"],
+        &["serve", "status", "restore", "verify", "volumes", "tables"],
     ),
     (
         "Protect",

@@ -66,6 +66,7 @@ mod snapshot_list;
 mod speed_test;
 mod standby;
 mod status;
+mod tables;
 mod unsafe_version_args;
 mod verify_data;
 mod verify_restore;
@@ -178,6 +179,9 @@ enum Verb {
     Archive(archive::Verb),
     /// List JuiceFS volumes, and find and recover deleted files.
     Volumes(Box<volumes::Args>),
+    /// Get back TiDB tables and rows, without a cluster.
+    #[command(subcommand)]
+    Tables(Box<tables::Verb>),
     /// Collect a support bundle without secrets.
     Diagnose(diagnose::Args),
     /// Measure the speed of this machine and a storage.
@@ -429,6 +433,7 @@ async fn dispatch(verb: Verb) -> Outcome {
         Verb::Standby(verb) => boxed(|| standby::run(*verb)).await,
         Verb::Key(command) => interruptible(|| key::run(command)).await,
         Verb::Volumes(args) => boxed(|| volumes::run(*args)).await,
+        Verb::Tables(verb) => boxed(|| tables::run(*verb)).await,
         Verb::SpeedTest(args) => boxed(|| speed_test::run(args)).await,
         Verb::Status(args) => interruptible(|| status::run(args)).await,
         Verb::Log(LogVerb::Pause(args)) => interruptible(|| log_pause::run(args)).await,

@@ -33,7 +33,7 @@ use self::listing::{Folder, Kind};
 pub use self::reader::BrArchive;
 pub use self::schema::{Schema, row_range};
 pub use self::table_backup::{TableBackup, TableBase};
-pub use self::window::{BrExclusion, BrPeriod, BrWindow};
+pub use self::window::{BrExclusion, BrPeriod, BrWindow, is_index_build};
 use crate::holds;
 use crate::time_gate::Limit;
 
@@ -308,7 +308,7 @@ fn folder_within(archive: &str, backups: &str) -> Result<Option<String>, Failure
 }
 
 /// The versions that omit the rows of a column change are those that omit keys with the prefix `r`.
-async fn has_older_writer(archive: &Archive, since: Ts) -> Result<bool, Failure> {
+pub async fn has_older_writer(archive: &Archive, since: Ts) -> Result<bool, Failure> {
     let mut names = MetaNames::since(archive.storage(), since).await?;
     while let Some(meta) = names.next().await? {
         if ChainLink::of(&meta.object.path).is_some_and(r_keys::may_be_omitted_by) {

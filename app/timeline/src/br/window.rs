@@ -231,16 +231,19 @@ fn is_repaired_by_br(gap: &Gap, listing: &Listing, changes: &[UnloggedChange]) -
         Cause::Unlogged(change) if change.kind == UnloggedKind::SchemaChange => {
             gap.up_to.get() > listing.has_rewrites_since
         }
-        Cause::Unlogged(ingest) if ingest.kind == UnloggedKind::Ingest => {
-            changes.iter().any(|ddl| {
-                ddl.kind == UnloggedKind::SchemaChange
-                    && ddl.from <= ingest.to
-                    && ingest.to.earlier(MAX_INDEX_BUILD_MS) <= ddl.to
-            })
-        }
-        Cause::Unlogged(_) => false,
+        Cause::Unlogged(change) => is_index_build(change, changes),
         cause => cause.is_lack_of_proof(),
     }
+}
+
+/// Returns whether a change is an ingest that follows one of the schema changes in `changes`.
+pub fn is_index_build(change: &UnloggedChange, changes: &[UnloggedChange]) -> bool {
+    change.kind == UnloggedKind::Ingest
+        && changes.iter().any(|ddl| {
+            ddl.kind == UnloggedKind::SchemaChange
+                && ddl.from <= change.to
+                && change.to.earlier(MAX_INDEX_BUILD_MS) <= ddl.to
+        })
 }
 
 fn url_of(location: &str, folder: &str) -> String {

@@ -1,0 +1,257 @@
+//! Opens the keys of the catalog for a period, from an archive with snapshots of its own or with backups of BR.
+
+use std::sync::Arc;
+
+use pitr_archive::inventory::Inventory;
+use pitr_archive::verdict::Grade;
+use pitr_failure::{Code, Exit, Failure};
+use pitr_format::{Ts, tidb_keys};
+use pitr_foundation::ranges::RawRange;
+use pitr_foundation::time::{self, Point};
+use pitr_operations::past::{Access, Options, PastData};
+use pitr_restore_worker::restore::Versions;
+use pitr_rows::keys;
+use pitr_timeline::br::{BrArchive, TableBackup};
+use pitr_timeline::{Begin, KeySelection, LogSource, Timeline, Warning, When};
+
+/// An archive, and the end of the period that is read.
+#[derive(Clone)]
+pub enum Source {
+    /// A log with its own snapshots. Its selection of keys is ignored.
+    Log(Box<LogSource>),
+    /// Full backups of BR, with or without a log.
+    Br {
+        /// The backups and the log.
+        archive: Box<BrArchive>,
+        /// The end of the period.
+        when: When,
+    },
+}
+
+impl From<LogSource> for Source {
+    fn from(source: LogSource) -> Self {
+        Source::Log(Box::new(source))
+    }
+}
+
+/// The start of the period that is read.
+#[derive(Clone, Debug)]
+pub enum Since {
+    /// The earliest time from which the archive is complete.
+    Earliest,
+    /// The end of the period: one point in time is read.
+    End,
+    /// This time, or the earliest one if that is later.
+    At(Point),
+}
+
+/// The keys of the catalog, from the snapshot at or before the start of a period.
+pub(super) struct Opened {
+    pub period: [Ts; 2],
+    /// `None` if only a backup of BR is read.
+    pub data: Option<PastData>,
+    pub backup: Option<Arc<TableBackup>>,
+    pub warnings: Vec<String>,
+}
+
+/// The possible periods.
+struct Bounds {
+    /// The times from which the archive may be read, in ascending order.
+    starts: Vec<Ts>,
+    end: Ts,
+    warnings: Vec<String>,
+}
+
+/// The keys of databases, tables, counters and jobs.
+pub(super) fn catalog_keys() -> Vec<RawRange> {
+    vec![tidb_keys::all_databases(), keys::job_history()]
+}
+
+impl Source {
+    pub(super) fn timeline(&self) -> &Timeline {
+        match self {
+            Source::Log(source) => &source.timeline,
+            Source::Br { archive, .. } => archive.timeline(),
+        }
+    }
+
+    fn when(&self) -> &When {
+        match self {
+            Source::Log(source) => &source.when,
+            Source::Br { when, .. } => when,
+        }
+    }
+
+    /// If the period has a gap, it begins at the first snapshot after that.
+    pub(super) async fn open(&self, since: &Since, options: &Options) -> Result<Opened, Failure> {
+        let Bounds {
+            starts,
+            end,
+            mut warnings,
+        } = self.bounds(!matches!(since, Since::End)).await?;
+        let earliest = starts.first().copied().unwrap_or(end);
+        let asked = match since {
+            Since::Earliest => earliest,
+            Since::End => end,
+            Since::At(point) => point.resolve(self.when().now, Some(end))?,
+        };
+        if asked > end {
+            let what = format!("the period starts after its end, {}", time::line(end));
+            return Err(Failure::new(Code::BadTime, what));
+        }
+
+        let first = asked.max(earliest);
+        let mut result = self.open_period([first, end], options).await;
+        let mut reason = "the archive cannot be read from an earlier time".to_owned();
+        for start in starts.into_iter().filter(|start| *start > first) {
+            match &result {
+                Err(failure) if failure.exit() != Exit::TryAgain => reason = failure.what.clone(),
+                _ => break,
+            }
+            result = self.open_period([start, end], options).await;
+        }
+        let mut opened = result?;
+        let [from, _] = opened.period;
+        if from > asked {
+            let from = time::line(from);
+            warnings.push(format!(
+                "only the time since {from} is read: {reason}. `--at` or `--until` selects an earlier time"
+            ));
+        }
+        opened.warnings = warnings;
+        Ok(opened)
+    }
+
+    async fn bounds(&self, needs_starts: bool) -> Result<Bounds, Failure> {
+        match self {
+            Source::Log(source) => log_bounds(source, needs_starts).await,
+            Source::Br { archive, when } => {
+                let (end, _) = archive.resolve(when).await?;
+                let usable = archive.oldest().ts()..=end;
+                let times = archive.backups().iter().map(|backup| backup.ts());
+                Ok(Bounds {
+                    starts: times.filter(|time| usable.contains(time)).collect(),
+                    end,
+                    warnings: Vec::new(),
+                })
+            }
+        }
+    }
+
+    async fn open_period(&self, period: [Ts; 2], options: &Options) -> Result<Opened, Failure> {
+        let [from, to] = period;
+        let (log, backup) = match self {
+            Source::Log(source) => (Some(narrowed(source, catalog_keys(), period).await?), None),
+            Source::Br { archive, .. } => {
+                let (_, backup) = archive.resolve(&When::at(from)).await?;
+                let changes = archive.changes(&backup, to, catalog_keys());
+                (changes.map(without_volumes), Some(backup))
+            }
+        };
+        let data = match log {
+            Some(log) => {
+                let options = options.clone().with_access(Access::Scan);
+                Some(Box::pin(PastData::open(log, Versions::All, options)).await?)
+            }
+            None => None,
+        };
+        Ok(Opened {
+            period,
+            data,
+            backup,
+            warnings: Vec::new(),
+        })
+    }
+}
+
+async fn log_bounds(source: &LogSource, needs_starts: bool) -> Result<Bounds, Failure> {
+    let (timeline, policy) = (&source.timeline, &source.policy);
+    let keys = KeySelection::Ranges(catalog_keys());
+    let choice = timeline.choice_for(&source.when, &keys, policy).await?;
+    // Later steps pass the resolved time, and get the other warnings again.
+    let of_time = choice
+        .warnings
+        .iter()
+        .filter(|warning| matches!(warning, Warning::Rounded(_) | Warning::StaleCheckpoint(_)));
+    let mut bounds = Bounds {
+        starts: Vec::new(),
+        end: choice.restored,
+        warnings: of_time.map(Warning::to_string).collect(),
+    };
+    if !needs_starts || choice.is_long_term {
+        return Ok(bounds);
+    }
+
+    let info = timeline.info();
+    let mut inventory = None;
+    bounds.starts = match &policy.begin {
+        Begin::Given(base) => vec![base.ts],
+        Begin::LogOnly => vec![info.log_min()],
+        _ => {
+            let query = timeline.query(&catalog_keys(), None);
+            let loaded = Box::pin(Inventory::load(timeline.archive(), &query)).await?;
+            let origins = inventory.insert(loaded).facts.origins();
+            let starts = origins.map(|origin| origin.at.max(info.log_min()));
+            starts.collect()
+        }
+    };
+
+    // A new snapshot is ahead of the log until the next flush, and the changes that led to it cannot be read yet.
+    if let Some(log_end) = info.log_max
+        && log_end < bounds.end
+        && choice.base.is_some_and(|base| base.ts == bounds.end)
+        && bounds.starts.first().is_some_and(|start| *start < log_end)
+    {
+        bounds.end = log_end;
+        bounds.warnings.push(format!(
+            "the log ends at {}, before the newest snapshot, which `--at latest` reads",
+            time::line(log_end)
+        ));
+    }
+    let end = bounds.end;
+    bounds.starts.retain(|start| *start <= end);
+    bounds.starts.dedup();
+
+    // Each attempt reads metadata. The first one remains, so that its failure is reported as the reason.
+    if let Some(Inventory { facts, .. }) = inventory.filter(|_| !policy.accept_gaps) {
+        let refused: Vec<_> = facts
+            .origins()
+            .skip(1)
+            .filter(|origin| facts.from_origin(*origin, end).grade == Grade::Refused)
+            .map(|origin| origin.at)
+            .collect();
+        bounds.starts.retain(|start| !refused.contains(start));
+    }
+    Ok(bounds)
+}
+
+/// The keys of TiDB belong to no JuiceFS volume, although some contain the byte that ends the name of one.
+pub(super) fn without_volumes(mut source: LogSource) -> LogSource {
+    source.policy.accept_destroyed = true;
+    source
+}
+
+/// Some keys up to the end of a period, from a snapshot at or before its start.
+pub(super) async fn narrowed(
+    source: &LogSource,
+    ranges: Vec<RawRange>,
+    [from, to]: [Ts; 2],
+) -> Result<LogSource, Failure> {
+    let mut log = without_volumes(source.clone());
+    (log.when, log.keys) = (When::at(to), KeySelection::Ranges(ranges));
+    if from == to {
+        return Ok(log);
+    }
+
+    let (timeline, start) = (&source.timeline, When::at(from));
+    let first = timeline.choice_for(&start, &log.keys, &log.policy).await?;
+    if first.is_long_term {
+        let what = format!("no log continues from {}", time::line(from));
+        return Err(Failure::new(Code::BadTime, what).at(&timeline.info().uri));
+    }
+    // Otherwise the timeline refuses the log, unless the user has asked for its changes only.
+    if first.base.is_some() || timeline.info().proven_empty() {
+        log.policy.begin = Begin::of(first.base, true);
+    }
+    Ok(log)
+}

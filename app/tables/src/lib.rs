@@ -1,0 +1,20 @@
+//! The tables of TiDB at past points in time, without a cluster. [`pitr_operations::past`] reads the keys, and [`pitr_rows`] decodes them.
+//!
+//! | module | what it does |
+//! |---|---|
+//! | [`name`] | the names of databases and tables, as users type them |
+//! | [`table`] | a table with its definition at one time |
+//! | [`verdict`] | which doubts about an archive concern rows |
+//! | [`catalog`] | databases, tables and DDL jobs in a period, and where the rows of a table are read |
+//! | [`export`] | tables as SQL or CSV files |
+
+pub mod catalog;
+pub mod export;
+pub mod name;
+pub mod table;
+pub mod verdict;
+
+pub use catalog::{Catalog, Since, Source};
+pub use name::Name;
+pub use table::{Selected, Table, TableVersion};
+pub use verdict::Judgement;

@@ -1,0 +1,138 @@
+//! Applies the verdict of an archive to rows. Gaps are refused before this, by the timeline.
+//!
+//! A schema change makes a restore of keys inexact, because TiDB may ingest an index. DDL jobs write rows with transactions, so
+//! neither concerns them. The [catalog](crate::Catalog::rows) finds the exceptions: a flashback, and rewrites that older sidecars lost.
+
+use pitr_archive::verdict::{Cause, Gap, Grade};
+use pitr_failure::{Code, Failure};
+use pitr_format::catalog::{UnloggedChange, UnloggedKind};
+use pitr_timeline::{CheckedState, Warning, br, doubts};
+
+/// What the user of some rows has to know.
+#[derive(Clone, Debug, Default)]
+pub struct Judgement {
+    /// To be printed.
+    pub warnings: Vec<String>,
+    /// Why the rows may differ from those of the cluster. A command returns this after it has written its output.
+    pub doubt: Option<Failure>,
+}
+
+impl Judgement {
+    /// Judges the records of the catalog. An unlogged change has no keys, so it counts only in the period from which rows are read.
+    pub(crate) fn of_catalog(state: &CheckedState) -> Self {
+        Self::of(state, |gap| !matches!(gap.cause, Cause::Unlogged(_)))
+    }
+
+    /// `changes`: all that the archive has recorded.
+    pub(crate) fn of_rows(state: &CheckedState, changes: &[UnloggedChange]) -> Self {
+        Self::of(state, |gap| concerns_rows(gap, changes))
+    }
+
+    fn of(state: &CheckedState, counts: impl Fn(&Gap) -> bool) -> Self {
+        let findings = state.verdict().map(|verdict| &verdict.findings);
+        let counted = findings.into_iter().flatten();
+        Self::new(
+            state.warnings(),
+            counted.filter(|(_, gap)| counts(gap)),
+            &state.slices.uri,
+        )
+    }
+
+    fn new<'a>(
+        warnings: &[Warning],
+        findings: impl Iterator<Item = &'a (Grade, Gap)>,
+        uri: &str,
+    ) -> Self {
+        let (mut texts, mut doubt) = (Vec::new(), None);
+        for warning in warnings {
+            // The findings decide about the first, and the user has not typed the times that are read here.
+            if !matches!(warning, Warning::Unlogged(_) | Warning::Rounded(_)) {
+                texts.push(warning.to_string());
+            }
+            if warning.is_accepted_risk() || matches!(warning, Warning::DoubtfulSnapshot(_)) {
+                doubt.get_or_insert_with(|| warning.to_string());
+            }
+        }
+        // The worst one comes first.
+        let mut changes = findings.filter(|(_, gap)| gap.cause.change().is_some());
+        if let Some((grade, gap)) = changes.next() {
+            texts.push(format!("rows may be wrong: {}", doubts::describe(gap)));
+            if *grade >= Grade::Inexact {
+                doubt.get_or_insert_with(|| doubts::describe(gap));
+            }
+        }
+        Judgement {
+            warnings: texts,
+            doubt: doubt.map(|what| Failure::new(Code::RowsNotVerified, what).at(uri)),
+        }
+    }
+}
+
+fn concerns_rows(gap: &Gap, changes: &[UnloggedChange]) -> bool {
+    match &gap.cause {
+        Cause::Unlogged(change) => {
+            change.kind != UnloggedKind::SchemaChange && !br::is_index_build(change, changes)
+        }
+        _ => true,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use pitr_failure::Exit;
+    use pitr_format::Ts;
+
+    use super::*;
+
+    fn change(kind: UnloggedKind) -> UnloggedChange {
+        UnloggedChange {
+            kind,
+            from: Ts::compose(1_000, 0),
+            to: Ts::compose(2_000, 0),
+        }
+    }
+
+    fn judge(kinds: &[UnloggedKind], grade: Grade) -> Judgement {
+        let changes: Vec<_> = kinds.iter().copied().map(change).collect();
+        let warnings: Vec<_> = changes.iter().copied().map(Warning::Unlogged).collect();
+        let findings: Vec<_> = changes
+            .iter()
+            .map(|change| (grade, Gap::of_change(*change)))
+            .filter(|(_, gap)| concerns_rows(gap, &changes))
+            .collect();
+        Judgement::new(&warnings, findings.iter(), "memory://")
+    }
+
+    #[test]
+    fn a_schema_change_and_its_ingested_index_do_not_concern_rows() {
+        let kinds = [UnloggedKind::SchemaChange, UnloggedKind::Ingest];
+        let judgement = judge(&kinds, Grade::Inexact);
+        assert!(judgement.warnings.is_empty() && judgement.doubt.is_none());
+    }
+
+    #[test]
+    fn a_range_delete_or_another_ingest_leaves_rows_unverified() {
+        let with_schema_change = [UnloggedKind::SchemaChange, UnloggedKind::RangeDelete];
+        for kinds in [&with_schema_change[..], &[UnloggedKind::Ingest][..]] {
+            let doubt = judge(kinds, Grade::Inexact).doubt.unwrap();
+            assert_eq!(doubt.exit(), Exit::Unverified);
+
+            let possible = judge(kinds, Grade::Unproven);
+            assert_eq!((possible.warnings.len(), possible.doubt), (1, None));
+        }
+    }
+
+    #[test]
+    fn an_accepted_risk_leaves_rows_unverified_and_a_lack_of_proof_only_warns() {
+        for (warning, is_doubt) in [
+            (Warning::AcceptedGaps("a gap".into()), true),
+            (Warning::ChangesOnly(Ts::new(1)), true),
+            (Warning::DoubtfulSnapshot("a clone".into()), true),
+            (Warning::UnknownCompleteness("no seal".into()), false),
+        ] {
+            let judgement = Judgement::new(&[warning], std::iter::empty(), "memory://");
+            assert_eq!(judgement.warnings.len(), 1);
+            assert_eq!(judgement.doubt.is_some(), is_doubt);
+        }
+    }
+}

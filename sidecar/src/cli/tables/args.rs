@@ -1,0 +1,83 @@
+//! Flags and output that the verbs of `tables` share.
+
+use pitr_failure::{Advice, Failure};
+use pitr_tables::{Catalog, Since, Source};
+use pitr_timeline::When;
+
+use crate::cli::output;
+use crate::cli::past_args::PastArgs;
+
+/// The period that is read.
+#[derive(Debug, clap::Args)]
+pub(super) struct Interval {
+    /// Start of the period: a date and time, `20:48`, `-10m`, `yesterday`, Unix time, a TSO, or the name of a pin. Default: the earliest
+    /// restorable time.
+    #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
+    pub since: Option<String>,
+    /// End of the period. Default: `latest`.
+    #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
+    pub until: Option<String>,
+}
+
+/// Reads the catalog at a point in time, or without one in the whole archive.
+pub(super) async fn catalog_at(past: &PastArgs, at: Option<&str>) -> Result<Catalog, Failure> {
+    let since = at.map_or(Since::Earliest, |_| Since::End);
+    catalog(past, since, at).await
+}
+
+/// Reads the catalog in a period.
+pub(super) async fn catalog_in(past: &PastArgs, interval: &Interval) -> Result<Catalog, Failure> {
+    let since = match &interval.since {
+        Some(since) => Since::At(past.start_point(since).await?),
+        None => Since::Earliest,
+    };
+    catalog(past, since, interval.until.as_deref()).await
+}
+
+/// Reads the catalog, and prints its warnings.
+pub(super) async fn catalog(
+    past: &PastArgs,
+    since: Since,
+    until: Option<&str>,
+) -> Result<Catalog, Failure> {
+    let until = past.point(until).await?;
+    let source = match past.br_archive().await? {
+        Some(archive) => Source::Br {
+            archive: Box::new(archive),
+            when: When::given(until),
+        },
+        None => past.source(until).await?.into(),
+    };
+    let catalog = Box::pin(Catalog::read(source, since, &past.options())).await?;
+    warn(catalog.warnings());
+    Ok(catalog)
+}
+
+/// Prints warnings about what is read.
+pub(super) fn warn(warnings: &[String]) {
+    output::warn_of(warnings.iter().map(|warning| Advice::parse(warning)));
+}
+
+/// Escapes the control characters of a name or a statement, which would break the line or affect the terminal.
+pub(super) fn one_line(text: &str) -> String {
+    let mut line = String::new();
+    for character in text.chars() {
+        if character.is_control() {
+            line.extend(character.escape_default());
+        } else {
+            line.push(character);
+        }
+    }
+    line
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_control_characters_are_escaped() {
+        let line = one_line("DROP\nTABLE `订单'\x1b`");
+        assert_eq!(line, r"DROP\nTABLE `订单'\u{1b}`");
+    }
+}
