@@ -308,7 +308,7 @@ impl Counters {
         let stored = |next: i64| (next != 0).then(|| next.wrapping_sub(1));
         let mut counters = Self::default();
         if table.sequence.is_some() {
-            counters.set(Counter::Sequence, stored(table.auto_inc_id));
+            counters.set(Counter::Sequence, Some(table.auto_inc_id.wrapping_sub(1)));
         } else {
             counters.set(Counter::RowId, stored(table.auto_inc_id_extra));
             counters.set(table.auto_increment_counter(), stored(table.auto_inc_id));

@@ -3,7 +3,7 @@
 use serde::Deserialize;
 use serde_json::Value as Json;
 
-use crate::catalog::{Database, Table, nullable, parse};
+use crate::catalog::{Database, Index, Table, nullable, parse};
 use crate::{Error, Result};
 
 macro_rules! job_kinds {
@@ -271,7 +271,94 @@ impl Job {
 
     /// The ids of the indexes of the table [`Self::table_id`] that this job filled by ingesting files. Empty unless it has succeeded.
     /// Fails if it ingested and its record does not say what.
+    ///
+    /// If `MODIFY COLUMN` does not record its indexes, these are all that it can have rebuilt.
     pub fn ingested_indexes(&self) -> Result<Vec<i64>> {
-        Err(Error::Unsupported("reading the arguments of a job".into()))
+        if !self.state.has_succeeded() || !self.ingests() {
+            return Ok(Vec::new());
+        }
+        if self.kind != JobKind::MULTI_SCHEMA_CHANGE {
+            return self.filled_indexes(self.kind, &self.raw_args);
+        }
+        let mut ids = Vec::new();
+        for part in self.sub_jobs() {
+            // Old releases record the method only for the whole job.
+            let inherits = part.reorg_kind == ReorgKind::default()
+                && self.reorg_meta.kind == ReorgKind::INGEST
+                && matches!(part.kind, JobKind::ADD_INDEX | JobKind::ADD_PRIMARY_KEY);
+            if part.state.has_succeeded() && (part.reorg_kind == ReorgKind::INGEST || inherits) {
+                ids.extend(self.filled_indexes(part.kind, &part.raw_args)?);
+            }
+        }
+        ids.sort_unstable();
+        ids.dedup();
+        Ok(ids)
+    }
+
+    /// The indexes that a finished change, which is this job or one of its parts, has filled.
+    fn filled_indexes(&self, kind: JobKind, args: &Json) -> Result<Vec<i64>> {
+        let is_list = match self.version {
+            0 | 1 => true,
+            2 => false,
+            other => {
+                return Err(Error::Unsupported(format!(
+                    "version {other} of DDL job {}",
+                    self.id
+                )));
+            }
+        };
+        let list = |ids: &Json| {
+            ids.as_array()?
+                .iter()
+                .map(Json::as_i64)
+                .collect::<Option<Vec<_>>>()
+        };
+        let ids = match kind {
+            JobKind::ADD_INDEX | JobKind::ADD_PRIMARY_KEY if is_list => {
+                list(&args[0]).or_else(|| Some(vec![args[0].as_i64()?]))
+            }
+            JobKind::ADD_INDEX | JobKind::ADD_PRIMARY_KEY => {
+                let indexes = args["index_args"].as_array();
+                indexes.and_then(|all| all.iter().map(|one| one["index_id"].as_i64()).collect())
+            }
+            JobKind::MODIFY_COLUMN => list(if is_list {
+                &args[2]
+            } else {
+                &args["new_index_ids"]
+            })
+            .filter(|ids| !ids.is_empty())
+            .or_else(|| self.indexes_of_column(args["column"]["name"]["L"].as_str())),
+            JobKind(code) => {
+                return Err(Error::Unsupported(format!(
+                    "ingestion by DDL job {} of type {code}",
+                    self.id
+                )));
+            }
+        };
+        ids.filter(|ids| !ids.is_empty()).ok_or_else(|| {
+            Error::Malformed(format!(
+                "DDL job {} does not record the indexes that it ingested",
+                self.id
+            ))
+        })
+    }
+
+    /// The indexes with a column after this job, or all if the column is not known. A `MODIFY COLUMN` that rebuilds indexes without
+    /// rewriting rows does not record their ids.
+    fn indexes_of_column(&self, column: Option<&str>) -> Option<Vec<i64>> {
+        let table = self.history.table.as_ref()?;
+        let has_column = |index: &&Index| {
+            column.is_none_or(|name| index.columns.iter().any(|part| part.name.lower == name))
+        };
+        let has_entries = |index: &&Index| !(index.is_primary && table.is_clustered());
+        Some(
+            table
+                .indexes
+                .iter()
+                .filter(has_column)
+                .filter(has_entries)
+                .map(|index| index.id)
+                .collect(),
+        )
     }
 }

@@ -13,14 +13,21 @@
 //! | [`sql`], [`csv`] | literals, identifiers and fields |
 //! | [`create`] | `CREATE` statements |
 
+mod cast;
 pub mod catalog;
 pub mod create;
 pub mod csv;
+mod datum;
+mod decimal;
+mod float;
 pub mod job;
+mod json;
 pub mod keys;
+mod kind;
 pub mod primary_key;
 pub mod row;
 pub mod sql;
+mod time;
 pub mod value;
 
 /// Why a record, a row or a key cannot be used. The text names the column, if there is one; the caller names the table.
