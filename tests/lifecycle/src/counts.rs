@@ -128,7 +128,8 @@ impl World {
             Step::Gaps | Step::Read(..) | Step::ReadWithLag(_) | Step::Restore(_) => {
                 self.counts.borrow().exact
             }
-            Step::ChangeVolume(_) => self.now_ms,
+            Step::ChangeVolume(_) | Step::ChangeTable(_) => self.now_ms,
+            Step::ExportTable(_) => self.counts.borrow().exact,
             Step::ReadVolume(_) | Step::ReadStates => self.counts.borrow().exact,
             Step::InterruptRestore(..) => digest(self.target.unfinished.len()),
             Step::ChangeTarget(_) => self.target.may_refuse.into(),

@@ -5,7 +5,8 @@ use rand::{Rng, SeedableRng};
 
 use crate::steps::{
     Accident, Attempt, Change, Command, CopyPass, Disturbance, FileWork, Harm, PromoteTo, Query,
-    Reader, Request, RequestedTime, Sealing, Sequence, Setup, Step, Time, UndatedName, UndoTimes,
+    Reader, Request, RequestedTime, Sealing, Sequence, Setup, Step, TableWork, Time, UndatedName,
+    UndoTimes,
 };
 
 /// One of so many seeds restores into a cluster, which costs as much as many other sequences.
@@ -101,8 +102,33 @@ impl Sequence {
         if seed % 23 == 7 && seed < INDEX_SEEDS {
             steps.extend(long_term_episode(rng, has_second_copy));
         }
+        // Nor among these. A restore into a cluster would judge the changes of the schema, which the oracle does not follow.
+        if seed % 17 == 3 && !setup.has_target_cluster {
+            steps.extend(table_episode(rng));
+        }
         Sequence { setup, steps }
     }
+}
+
+/// A table of TiDB is written and dropped. It is exported before and after a change of the archive.
+fn table_episode(rng: &mut StdRng) -> Vec<Step> {
+    let (flush, snapshot) = (Step::Flush, Step::Snapshot);
+    let mut steps = vec![Step::ChangeTable(TableWork::Create)];
+    for end in [snapshot, flush, Step::ChangeTable(TableWork::Drop)] {
+        steps.extend((0..4).map(|_| Step::ChangeTable(TableWork::Write(rng.random()))));
+        steps.extend([flush, end]);
+    }
+    steps.extend([flush, Step::ExportTable(None)]);
+
+    steps.extend(match rng.random_range(0..4) {
+        0 => vec![Step::LoseLogFile],
+        1 => vec![Step::Run(truncation(rng))],
+        2 => vec![Step::Days(1), flush, Step::Run(Command::SortJob)],
+        _ => vec![Step::Run(Command::MakeBase(time(rng)))],
+    });
+    let earlier = Time::Back(rng.random_range(0..16));
+    steps.extend([Some(earlier), None].map(Step::ExportTable));
+    steps
 }
 
 /// A named state and the end of a month outlast their log, and the name is released.

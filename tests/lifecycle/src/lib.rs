@@ -32,6 +32,7 @@ mod second_copy;
 pub mod seven_years;
 mod snapshot;
 mod source;
+mod sql_table;
 mod standby;
 pub mod steps;
 pub mod storage;

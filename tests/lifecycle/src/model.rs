@@ -6,6 +6,7 @@ use pitr_format::Ts;
 
 use crate::long_term::PromisedStates;
 use crate::oracle::Oracle;
+use crate::sql_table::SqlTable;
 use crate::volume::Volume;
 
 /// Keys and their values.
@@ -21,6 +22,7 @@ pub struct Model {
     pub(crate) oracle: Oracle,
     pub(crate) states: PromisedStates,
     pub(crate) volume: Volume,
+    pub(crate) table: SqlTable,
 }
 
 impl Model {

@@ -98,6 +98,17 @@ pub enum Command {
     VerifyJob,
 }
 
+/// What a client of TiDB does to the table.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TableWork {
+    /// `CREATE TABLE`, also after a drop.
+    Create,
+    /// The number selects a row, and whether it is deleted or gets a long or a short value.
+    Write(u8),
+    /// `DROP TABLE`.
+    Drop,
+}
+
 /// A way to read the archive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reader {
@@ -359,6 +370,10 @@ pub enum Step {
     ChangeVolume(FileWork),
     /// The archive is searched for what has happened to them.
     ReadVolume(Query),
+    /// A client of TiDB changes a table.
+    ChangeTable(TableWork),
+    /// `tables export`, with `--at` or without.
+    ExportTable(Option<Time>),
     /// `gaps` and `status`, and a restore of the edges of what they call restorable.
     Gaps,
     /// A reader.

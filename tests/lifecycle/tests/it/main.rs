@@ -3,6 +3,7 @@
 
 mod catalog;
 mod detectors;
+mod exports;
 mod leased_pauses;
 mod losses;
 mod seals;

@@ -1,0 +1,261 @@
+//! Writes the rows of a table into one file, as `INSERT` statements or as CSV.
+
+use std::fs::File;
+use std::io::Write;
+use std::path::PathBuf;
+
+use bytes::Bytes;
+use pitr_failure::Failure;
+use pitr_rows::row::Decoder;
+use pitr_rows::value::Value;
+use pitr_rows::{Error, csv, sql};
+
+use super::staging::cannot_write;
+use super::{Format, schema_files};
+use crate::table::{Table, decoding_failure};
+
+/// A statement ends with the row that reaches this size, which is Dumpling's default. It is also the size of a write.
+const STATEMENT_BYTES: usize = 1_000_000;
+
+/// How the rows of one table are written.
+pub(super) struct Layout {
+    pub physical_ids: Vec<i64>,
+    name: String,
+    format: Format,
+    decoder: Decoder,
+    /// For each column of the decoder. A generated one cannot be assigned.
+    is_written: Vec<bool>,
+    file_start: Vec<u8>,
+    statement_start: String,
+}
+
+impl Layout {
+    /// `None` for a view or a sequence. Refuses a table that cannot be decoded.
+    pub fn of(table: &Table, format: Format) -> Result<Option<Self>, Failure> {
+        let (name, info) = (table.name().to_string(), &table.info);
+        if !info.has_rows() {
+            return Ok(None);
+        }
+        let decoder = Decoder::new(info).map_err(|error| refusal(&error, name.clone()))?;
+        let is_written = decoder.columns().iter().map(|it| !it.is_generated());
+        let written = decoder.columns().iter().filter(|it| !it.is_generated());
+        let names: Vec<_> = written.map(|column| column.name.as_str()).collect();
+
+        let mut file_start = Vec::new();
+        match format {
+            Format::Sql => file_start.extend(schema_files::session().into_bytes()),
+            Format::Csv => csv::write_header(names.iter().copied(), &mut file_start),
+        }
+        let mut target = sql::identifier(info.name.as_str());
+        if names.len() < info.visible_columns().len() {
+            let quoted: Vec<_> = names.iter().copied().map(sql::identifier).collect();
+            target += &format!(" ({})", quoted.join(","));
+        }
+        Ok(Some(Layout {
+            physical_ids: info.physical_ids(),
+            name,
+            format,
+            is_written: is_written.collect(),
+            decoder,
+            file_start,
+            statement_start: format!("INSERT INTO {target} VALUES\n"),
+        }))
+    }
+}
+
+/// A file with consecutive rows of one table.
+#[derive(Debug)]
+pub(super) struct DataFile {
+    pub path: PathBuf,
+    pub first_key: Bytes,
+    pub rows: u64,
+    pub bytes: u64,
+    /// JSON values whose text does not show all of their types.
+    pub retyped_documents: u64,
+}
+
+/// A [`DataFile`] that is being written. After an error, the file is unusable.
+pub(super) struct Writer<'a> {
+    layout: &'a Layout,
+    file: File,
+    buffer: Vec<u8>,
+    is_in_statement: bool,
+    written: DataFile,
+}
+
+impl<'a> Writer<'a> {
+    pub fn create(layout: &'a Layout, path: PathBuf, first_key: Bytes) -> Result<Self, Failure> {
+        Ok(Writer {
+            layout,
+            file: File::create_new(&path).map_err(cannot_write(&path))?,
+            buffer: layout.file_start.clone(),
+            is_in_statement: false,
+            written: DataFile {
+                path,
+                first_key,
+                rows: 0,
+                bytes: 0,
+                retyped_documents: 0,
+            },
+        })
+    }
+
+    pub fn add(&mut self, key: &[u8], row: &[u8]) -> Result<(), Failure> {
+        let (layout, out) = (self.layout, &mut self.buffer);
+        if layout.format == Format::Sql {
+            let before: &[u8] = if self.is_in_statement {
+                b",\n"
+            } else {
+                layout.statement_start.as_bytes()
+            };
+            out.extend_from_slice(before);
+            out.push(b'(');
+            self.is_in_statement = true;
+        }
+
+        let (mut is_first, retyped) = (true, &mut self.written.retyped_documents);
+        let decoded = layout.decoder.for_each(key, row, |column, value| {
+            if !layout.is_written[column] {
+                return;
+            }
+            if !std::mem::take(&mut is_first) {
+                out.push(b',');
+            }
+            if matches!(&value, Value::Json(json) if !json.survives_as_text()) {
+                *retyped += 1;
+            }
+            match layout.format {
+                Format::Sql => sql::write_literal(&value, out),
+                Format::Csv => csv::write_field(&value, out),
+            }
+        });
+        decoded.map_err(|error| {
+            let place = format!("{}, key {}", layout.name, hex::encode_upper(key));
+            refusal(&error, place)
+        })?;
+
+        match layout.format {
+            Format::Sql => out.push(b')'),
+            Format::Csv => out.extend_from_slice(csv::LINE_END),
+        }
+        self.written.rows += 1;
+        if self.buffer.len() >= STATEMENT_BYTES {
+            self.flush()?;
+        }
+        Ok(())
+    }
+
+    /// Ends the file, and makes it durable.
+    pub fn finish(mut self) -> Result<DataFile, Failure> {
+        self.flush()?;
+        let synced = self.file.sync_all();
+        synced.map_err(cannot_write(&self.written.path))?;
+        Ok(self.written)
+    }
+
+    fn flush(&mut self) -> Result<(), Failure> {
+        if std::mem::take(&mut self.is_in_statement) {
+            self.buffer.extend_from_slice(b";\n");
+        }
+        let written = self.file.write_all(&self.buffer);
+        written.map_err(cannot_write(&self.written.path))?;
+        self.written.bytes += self.buffer.len() as u64;
+        self.buffer.clear();
+        Ok(())
+    }
+}
+
+/// The failure for a definition or a row at `place` that cannot be written.
+pub(super) fn refusal(error: &Error, place: String) -> Failure {
+    decoding_failure(error)
+        .at(place)
+        .effect("nothing was exported")
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use std::sync::Arc;
+
+    use pitr_failure::Code;
+    use pitr_rows::{catalog, keys};
+
+    use super::*;
+
+    /// `id` is the handle, `note` is in the row, and `twice` is virtual. `more`: further members of the record.
+    pub fn table(id: i64, name: &str, more: &str) -> Table {
+        let json = format!(
+            r#"{{"id":{id},"name":{{"O":"{name}","L":"{name}"}},"state":5,"version":5,"pk_is_handle":true,{more}"cols":[
+            {{"id":1,"name":{{"O":"id","L":"id"}},"offset":0,"state":5,"version":2,"type":{{"Tp":8,"Flag":3,"Flen":20,"Charset":"binary","Collate":"binary"}}}},
+            {{"id":2,"name":{{"O":"note","L":"note"}},"offset":1,"state":5,"version":2,"type":{{"Tp":15,"Flen":200,"Charset":"utf8mb4","Collate":"utf8mb4_bin"}}}},
+            {{"id":3,"name":{{"O":"twice","L":"twice"}},"offset":2,"state":5,"version":2,"generated_expr_string":"`id` * 2",
+              "type":{{"Tp":8,"Flen":20,"Charset":"binary","Collate":"binary"}}}}]}}"#
+        );
+        let database = br#"{"id":2,"db_name":{"O":"shop","L":"shop"},"state":5}"#;
+        Table {
+            database: Arc::new(catalog::Database::parse(database).unwrap()),
+            info: Arc::new(catalog::Table::parse(json.as_bytes()).unwrap()),
+        }
+    }
+
+    /// A row of [`table`] in format 2.
+    pub fn row(physical_id: i64, id: i64, note: &str) -> (Vec<u8>, Vec<u8>) {
+        let end = (note.len() as u16).to_le_bytes();
+        let value = [&[0x80, 0, 1, 0, 0, 0, 2][..], &end, note.as_bytes()].concat();
+        (keys::row_key(physical_id, &keys::int_handle(id)), value)
+    }
+
+    fn written(format: Format, rows: &[(Vec<u8>, Vec<u8>)]) -> Result<String, Failure> {
+        let layout = Layout::of(&table(7, "orders", ""), format)?.unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let mut writer = Writer::create(&layout, dir.path().join("0"), Bytes::new())?;
+        for (key, value) in rows {
+            writer.add(key, value)?;
+        }
+        let file = writer.finish()?;
+        let text = std::fs::read_to_string(&file.path).unwrap();
+        assert_eq!(file.rows, rows.len() as u64);
+        assert_eq!(file.bytes, text.len() as u64);
+        Ok(text)
+    }
+
+    #[test]
+    fn generated_columns_are_omitted_and_the_others_named() {
+        let rows = [row(7, -1, "it's"), row(7, 2, "")];
+        let inserts = "INSERT INTO `orders` (`id`,`note`) VALUES\n(-1,'it\\'s'),\n(2,'');\n";
+        assert_eq!(
+            written(Format::Sql, &rows).unwrap(),
+            format!("{}{inserts}", schema_files::session())
+        );
+        assert_eq!(
+            written(Format::Csv, &rows).unwrap(),
+            "\"id\",\"note\"\r\n-1,\"it's\"\r\n2,\"\"\r\n"
+        );
+    }
+
+    #[test]
+    fn a_statement_ends_at_its_size_limit_also_at_the_last_row() {
+        let note = "x".repeat(STATEMENT_BYTES / 20);
+        for (count, statements) in [(20, 1), (21, 2), (41, 3)] {
+            let rows: Vec<_> = (0..count).map(|id| row(7, id, &note)).collect();
+            let text = written(Format::Sql, &rows).unwrap();
+            assert_eq!(text.matches("INSERT INTO").count(), statements);
+            assert_eq!(text.matches("');\n").count(), statements);
+            assert!(text.ends_with("');\n"));
+        }
+    }
+
+    #[test]
+    fn an_unknown_type_and_a_damaged_row_are_refused_by_name() {
+        let mut unknown = table(7, "orders", "");
+        Arc::make_mut(&mut unknown.info).columns[1].field_type.code = 255;
+        let refused = Layout::of(&unknown, Format::Sql).err().unwrap();
+        assert_eq!(refused.code, Code::UnsupportedTable);
+        assert_eq!(refused.place, "shop.orders");
+
+        let (key, mut value) = row(7, 1, "cut");
+        value.pop();
+        let refused = written(Format::Sql, &[(key, value)]).unwrap_err();
+        assert_eq!(refused.code, Code::UndecodableRecord);
+        assert!(refused.place.starts_with("shop.orders, key 74"));
+    }
+}

@@ -1,0 +1,80 @@
+//! The text of the schema files, and the statements with which every SQL file begins.
+
+use pitr_failure::Failure;
+use pitr_rows::catalog::{Counters, Database};
+use pitr_rows::create;
+use pitr_rows::sql::{SESSION, identifier};
+
+use super::data_file::refusal;
+use crate::Table;
+
+pub(super) const DATABASE: &str = "-schema-create.sql";
+const TABLE: &str = "-schema.sql";
+const VIEW: &str = "-schema-view.sql";
+pub(super) const SEQUENCE: &str = "-schema-sequence.sql";
+
+/// Prepares the session of a loader. Lightning parses only `INSERT` statements in a data file, and skips comments.
+pub(super) fn session() -> String {
+    // A child table may be loaded before its parent.
+    let mut text = "/*!40014 SET FOREIGN_KEY_CHECKS=0*/;\n".to_owned();
+    for line in SESSION.lines() {
+        if line.starts_with("/*") {
+            text += &format!("{line}\n");
+        } else {
+            text += &format!("/*!40101 {}*/;\n", line.trim_end_matches(';'));
+        }
+    }
+    text
+}
+
+/// The database usually still exists when one of its tables is loaded again.
+pub(super) fn of_database(database: &Database) -> Result<String, Failure> {
+    let statement = create::database(database, true)
+        .map_err(|error| refusal(&error, identifier(database.name.as_str())))?;
+    Ok(format!("{}{statement};\n", session()))
+}
+
+/// Returns the suffix and the text of each file.
+pub(super) fn of_table(
+    table: &Table,
+    counters: &Counters,
+) -> Result<Vec<(&'static str, String)>, Failure> {
+    let (info, session) = (&table.info, session());
+    let statement = create::table(table.database.name.as_str(), info, counters)
+        .map_err(|error| refusal(&error, table.name().to_string()))?;
+
+    if info.sequence.is_some() {
+        let value = create::sequence_value(info, counters);
+        let value = value.map(|value| format!("{value};\n")).unwrap_or_default();
+        return Ok(vec![(SEQUENCE, format!("{session}{statement};\n{value}"))]);
+    }
+    if info.view.is_none() {
+        return Ok(vec![(TABLE, format!("{session}{statement};\n"))]);
+    }
+
+    // As in Dumpling, a table with the same columns comes first, so that views on views can be created in any order.
+    let name = identifier(info.name.as_str());
+    let columns: Vec<_> = (info.visible_columns().iter())
+        .map(|column| format!("{} int", identifier(column.name.as_str())))
+        .collect();
+    let placeholder = format!(
+        "{session}CREATE TABLE {name}(\n{}\n)ENGINE=MyISAM;\n",
+        columns.join(",\n")
+    );
+    let view = format!("{session}DROP TABLE IF EXISTS {name};\n{statement};\n");
+    Ok(vec![(TABLE, placeholder), (VIEW, view)])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_statement_of_the_session_is_a_comment_that_lightning_skips() {
+        let text = session();
+        assert_eq!(text.lines().count(), SESSION.lines().count() + 1);
+        for line in text.lines() {
+            assert!(line.starts_with("/*") && line.ends_with("*/;"), "{line}");
+        }
+    }
+}

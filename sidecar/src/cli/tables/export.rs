@@ -1,0 +1,193 @@
+//! `tables export`: writes a table or a database, as it was, into a directory as SQL or CSV.
+
+use std::fmt;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use indicatif::ProgressBar;
+use pitr_failure::Exit;
+use pitr_foundation::plural::counted;
+use pitr_foundation::time;
+use pitr_restore_worker::Progress;
+use pitr_tables::Name;
+use pitr_tables::export::{self, ExportedTable, Request};
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use super::args::{catalog_at, one_line, warn};
+use crate::cli::args::OutputArgs;
+use crate::cli::output::Lines;
+use crate::cli::past_args::PastArgs;
+use crate::cli::{Outcome, output, progress};
+
+const EXAMPLES: &str = "\
+Examples:
+  tikv-pitr tables export shop.orders --to /tmp/orders -s s3://BUCKET/prod
+  tikv-pitr tables export shop --to /tmp/shop --at -1h --format csv -s s3://BUCKET/prod
+  tikv-pitr tables export shop.orders --to /tmp/orders -s s3://BUCKET/log --snapshot s3://BUCKET/full
+
+This requires no cluster. The files are named as Dumpling names them, and TIMESTAMP values are in
+UTC. The export is complete once the file `metadata` exists. After an interruption, run the same
+command again.";
+
+/// Arguments of `tables export`.
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub struct Args {
+    /// A database, or a table as `DB.TABLE`.
+    #[arg(value_name = "NAME")]
+    name: Name,
+    /// Destination directory. It must be empty, and is created if it does not exist.
+    #[arg(long, value_name = "DIR")]
+    to: PathBuf,
+    /// Point in time: a date and time (`2026-11-22 09:10:28`, local unless it has an offset), `20:48`, `-10m`, Unix time, a TSO, or the
+    /// name of a pin or a long-term state. Default: just before the last DROP or TRUNCATE of this name, and otherwise the latest time.
+    #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
+    at: Option<String>,
+    /// Format of the data files.
+    #[arg(long, value_enum, default_value_t = Format::Sql)]
+    format: Format,
+    #[command(flatten)]
+    pub(super) past: PastArgs,
+    #[command(flatten)]
+    output: OutputArgs,
+}
+
+#[derive(Clone, Copy, Debug, clap::ValueEnum)]
+enum Format {
+    Sql,
+    Csv,
+}
+
+/// An exported table, or the result. With `--json` there is one document per line.
+#[derive(Debug, Serialize, JsonSchema)]
+#[serde(tag = "kind", rename_all = "snake_case")]
+pub(in crate::cli) enum Line {
+    /// A table, a view or a sequence.
+    Table(Table),
+    /// The result: the last line.
+    Total(Total),
+}
+
+/// An exported table, view or sequence.
+#[derive(Debug, Serialize, JsonSchema)]
+pub(in crate::cli) struct Table {
+    /// `DB.TABLE`, quoted where necessary.
+    name: String,
+    /// The name of its database.
+    database: String,
+    /// Its own name.
+    table: String,
+    /// Its id in TiDB.
+    id: i64,
+    /// The number of its rows; 0 for a view or a sequence.
+    rows: u64,
+    /// The size of its data files.
+    bytes: u64,
+    /// Its schema files, and then its data files, in the order in which they are loaded.
+    files: Vec<String>,
+    #[serde(skip)]
+    has_rows: bool,
+}
+
+/// The result of an export.
+#[derive(Debug, Serialize, JsonSchema)]
+pub(in crate::cli) struct Total {
+    /// The point in time.
+    at: time::Shown,
+    /// The value of `--to`.
+    to: String,
+    /// `sql` or `csv`.
+    format: &'static str,
+    /// The number of tables, views and sequences.
+    tables: usize,
+    /// The number of all rows.
+    rows: u64,
+    /// The size of all data files.
+    bytes: u64,
+    /// If false, the rows may differ from those of the cluster, and the exit code is 23.
+    exact: bool,
+}
+
+/// Runs the verb.
+pub async fn run(args: Args) -> Outcome {
+    let catalog = catalog_at(&args.past, args.at.as_deref()).await?;
+    let selected = catalog.select(&args.name).await?;
+    if let Some(note) = &selected.note {
+        output::say(&format!("note: {}", one_line(note)));
+    }
+
+    let request = Request {
+        to: args.to,
+        format: match args.format {
+            Format::Sql => export::Format::Sql,
+            Format::Csv => export::Format::Csv,
+        },
+        temp_dir: args.past.options().temp_dir,
+    };
+    let done = Arc::new(Progress::default());
+    let exporting = Box::pin(export::run(&catalog, &selected, &request, done.clone()));
+    let draw = |bar: &ProgressBar| {
+        progress::draw_restore(bar, &done);
+        bar.set_message("exporting");
+    };
+    let exported = progress::drawn(exporting, progress::bytes(), draw).await?;
+    warn(&exported.warnings);
+
+    let total = Total {
+        at: time::show(selected.at),
+        to: request.to.display().to_string(),
+        format: request.format.as_str(),
+        tables: exported.tables.len(),
+        rows: exported.tables.iter().map(|table| table.rows).sum(),
+        bytes: exported.tables.iter().map(|table| table.bytes).sum(),
+        exact: exported.doubt.is_none(),
+    };
+    let mut out = Lines::new(args.output.json);
+    for table in exported.tables {
+        out.print(&Line::Table(table.into()))?;
+    }
+    out.print(&Line::Total(total))?;
+    exported.doubt.map_or(Ok(Exit::Ok), Err)
+}
+
+impl From<ExportedTable> for Table {
+    fn from(exported: ExportedTable) -> Self {
+        let table = &exported.table;
+        Table {
+            name: table.name().to_string(),
+            database: table.database.name.to_string(),
+            table: table.info.name.to_string(),
+            id: table.info.id,
+            rows: exported.rows,
+            bytes: exported.bytes,
+            files: exported.files,
+            has_rows: table.info.has_rows(),
+        }
+    }
+}
+
+impl fmt::Display for Line {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Line::Table(table) if !table.has_rows => {
+                write!(f, "{}: definition only", one_line(&table.name))
+            }
+            Line::Table(table) => write!(
+                f,
+                "{}: {}, {}",
+                one_line(&table.name),
+                counted(table.rows, "row"),
+                output::bytes(table.bytes)
+            ),
+            Line::Total(total) => write!(
+                f,
+                "exported {} with {} as of {} to {}",
+                counted(total.tables, "table"),
+                counted(total.rows, "row"),
+                time::line(total.at.ts()),
+                total.to
+            ),
+        }
+    }
+}
