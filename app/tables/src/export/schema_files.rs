@@ -16,15 +16,7 @@ pub(super) const SEQUENCE: &str = "-schema-sequence.sql";
 /// Prepares the session of a loader. Lightning parses only `INSERT` statements in a data file, and skips comments.
 pub(super) fn session() -> String {
     // A child table may be loaded before its parent.
-    let mut text = "/*!40014 SET FOREIGN_KEY_CHECKS=0*/;\n".to_owned();
-    for line in SESSION.lines() {
-        if line.starts_with("/*") {
-            text += &format!("{line}\n");
-        } else {
-            text += &format!("/*!40101 {}*/;\n", line.trim_end_matches(';'));
-        }
-    }
-    text
+    format!("/*!40014 SET FOREIGN_KEY_CHECKS=0*/;\n{SESSION}")
 }
 
 /// The database usually still exists when one of its tables is loaded again.
@@ -72,7 +64,7 @@ mod tests {
     #[test]
     fn each_statement_of_the_session_is_a_comment_that_lightning_skips() {
         let text = session();
-        assert_eq!(text.lines().count(), SESSION.lines().count() + 1);
+        assert!(text.ends_with('\n'));
         for line in text.lines() {
             assert!(line.starts_with("/*") && line.ends_with("*/;"), "{line}");
         }
