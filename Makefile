@@ -65,7 +65,7 @@ lint: setup
 	@$(PITR_VENV)/bin/pip install --quiet --disable-pip-version-check --only-binary :all: ruff==0.17.7 mypy==2.4.1
 	$(PITR_VENV)/bin/ruff check --no-cache
 	MYPYPATH=tests $(PITR_VENV)/bin/mypy --strict --follow-imports silent --cache-dir /dev/null --scripts-are-modules scripts/rocksdb scripts/tests tests/runner \
-	tests/chaos tests/interop/pd/against_large_tasks.py tests/interop/benchmarks/{bare_restore,cluster,cost,large_volume,overhead,scale,scale_cases,scale_cluster,scale_restore}.py \
+	tests/chaos tests/interop/pd/against_large_tasks.py tests/interop/benchmarks/{bare_restore,cluster,cost,large_volume,overhead,scale,scale_cases,scale_cluster,scale_restore,table_export}.py \
 	tests/interop/juicefs/{accidents,against_accidents,against_successive_undos,against_typed_paths,user}.py --untyped-calls-exclude harness --untyped-calls-exclude interop.launchers
 
 # `make demo PD=real` runs it on a real PD; `make demo SHOW=failover` promotes a standby instead of restoring.
@@ -129,10 +129,12 @@ bench-polling: build
 	scripts/interop build pd
 	PYTHONPATH=tests $(PITR_VENV)/bin/python -m interop.benchmarks.polled_volume $(FLAGS)
 
-# `br restore point` and ours on the same log of a TiDB, on the tikv-server in TIKV_SERVER.
+# `br restore point` and ours on the same log of a TiDB, on the tikv-server in TIKV_SERVER. BENCH=table_export compares `tables export`
+# with BR and Dumpling instead; FLAGS=--help lists the options.
 bench-br: build
-	scripts/interop build pd br tidb pdfront
-	PYTHONPATH=tests $(PITR_VENV)/bin/python -m interop.benchmarks.br_restore $(FLAGS)
+	scripts/interop build pd br tidb dumpling pdfront
+	$(if $(filter table_export,$(BENCH)),cargo build --locked --release -p pitr-sidecar --bin tikv-pitr)
+	PYTHONPATH=tests $(PITR_VENV)/bin/python -m interop.benchmarks.$(or $(BENCH),br_restore) $(FLAGS)
 
 bench-empty-range: build
 	scripts/interop build pd

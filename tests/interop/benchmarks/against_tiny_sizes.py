@@ -8,7 +8,7 @@ import sys
 import unittest
 
 from harness.workplace import ROOT, TARGET
-from interop.benchmarks import cluster, large_volume, operator_scale, scale
+from interop.benchmarks import cluster, large_volume, operator_scale, scale, table_export
 from interop.launchers.programs import program
 
 SHORT_OVERHEAD = "--rounds", "1", "--seconds", "10"
@@ -33,6 +33,16 @@ class RealCluster(unittest.TestCase):
             cluster.main(["--gb", "0.005", "--regions", "20", "--row-bytes", "1000", "--program", str(TARGET / "tikv-pitr"), *SHORT_OVERHEAD])
         self.assertEqual(printed.getvalue().count("goal for the total"), 2)
         self.assertEqual(printed.getvalue().count("times the baseline"), 4 * printed.getvalue().count("SHA instructions"))
+
+
+class TableExport(unittest.TestCase):
+    peer = "tidb"
+    limit_seconds = 1800
+
+    def test_the_export_and_the_dump_are_compared_with_the_table(self) -> None:
+        with contextlib.redirect_stdout(io.StringIO()) as printed:
+            table_export.main(["--table-megabytes", "1", "--gigabytes", "0.02", "--runs", "1", "--program", str(TARGET / "tikv-pitr")])
+        self.assertEqual(printed.getvalue().count("times as fast"), 1)
 
 
 class OperatorScale(unittest.TestCase):

@@ -18,7 +18,8 @@ SECONDS = 1800
 
 
 class Guide:
-    def __init__(self, place: Workplace, has_sidecar: bool) -> None:
+    def __init__(self, place: Workplace, has_sidecar: bool, *serve_flags: str, program: object = TARGET / "tikv-pitr") -> None:
+        self.program = program
         self.place, self.source = place, TidbCluster(place, "origin", own_log_backup=not has_sidecar)
         self.br, self.archive, tikv = Br(place, self.source.pd), f"local://{place.path('log')}", self.source.tikv
         flags = ["--status-addr", f"127.0.0.1:{free_port()}", "--set", "log-backup.max-flush-interval=5s", "--set", "unlogged-check-interval=5s"]
@@ -30,20 +31,20 @@ class Guide:
         self.source.start_storage().start_tidb()
         self.client = TxnClient(self.source.pd)
         if has_sidecar:
-            first = place.spawn("serve", TARGET / "tikv-pitr", "serve", "-u", self.source.pd, *flags)
+            first = place.spawn("serve", program, "serve", "-u", self.source.pd, *flags)
             wait_until("the sidecar runs", SECONDS, lambda: self.status()["sidecars"])
         self.run("br log start")
         if has_sidecar:
             end(first, signal.SIGTERM)
         place.path("full").mkdir()
-        self.serve = place.spawn("serve", *self.command("tikv-pitr serve"), *flags)
+        self.serve = place.spawn("serve", *self.command("tikv-pitr serve"), *flags, *serve_flags)
         wait_until("the first listing", SECONDS, lambda: self.task().get("br") and self.task().get("snapshots"))
 
     def command(self, start: str, **values: object) -> list[object]:
         (line,) = re.findall(rf"^ *\$ ({start} .*)", TEXT, re.M)
         known = {"NEW_PD:2379": values.pop("target", ""), "PD:2379": self.source.pd, "s3://BUCKET": f"local://{self.place.folder}", **values}
         name, *args = shlex.split(re.sub("|".join(known), lambda match: str(known[match[0]]), line))
-        return self.br.command(*args) if name == "br" else [TARGET / name, *args]
+        return self.br.command(*args) if name == "br" else [self.program, *args]
 
     def run(self, start: str, *flags: object, ends: tuple[int, ...] = (0,), **values: object) -> str:
         return str(self.place.run(*self.command(start, **values), *flags, ends=ends, timeout=SECONDS))
