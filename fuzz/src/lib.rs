@@ -8,6 +8,7 @@
 mod archive;
 mod format;
 mod outside;
+mod tidb;
 
 /// A decoder under test: its name is that of its corpus folder and of its libFuzzer binary.
 pub struct Target {
@@ -74,6 +75,14 @@ pub const TARGETS: &[Target] = &[
     Target {
         name: "storage_url",
         run: outside::storage_url,
+    },
+    Target {
+        name: "tidb_record",
+        run: tidb::record,
+    },
+    Target {
+        name: "tidb_row",
+        run: tidb::row,
     },
 ];
 
