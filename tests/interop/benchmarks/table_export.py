@@ -63,6 +63,8 @@ class Benchmark:
             self.sql(f"CREATE TABLE test.filler{table} (id BIGINT PRIMARY KEY, data MEDIUMBLOB)")
             if table == FILLER_TABLES // 2:
                 self.sql(ORDERS)
+        # `status` offers times to BR only after a backup, and that shows when the log has caught up.
+        self.guide.run("br backup full", "--filter", "test.orders", DATE="empty")
         for megabyte in range(args.table_megabytes):
             self.sql(f"INSERT INTO test.orders {numbers(megabyte * ORDER_ROWS, ORDER_ROWS)} SELECT {ORDER} FROM c")
 
