@@ -110,6 +110,35 @@ class Operator(OperatorTest):
         wait_until("its objects are gone", 60, lambda: not self.kubectl(f"get deployments,cronjobs,jobs {own}"))
         self.assertIn("to", self.status("storagelocation", "backups")["recoverable"])
 
+    def test_the_policy_of_long_term_states_reaches_the_archive_and_is_never_lowered(self):
+        self.install()
+        source, _ = self.source()
+        for field, value in {"keepWeekly": 4, "keepMonthly": 12, "keepYearly": 7, "keepTimezone": "UTC"}.items():
+            self.assertIn("require retention", self.refusal(self.protected(source, **{field: value})))
+        for field, value in ("keepWeekly", -1), ("keepMonthly", 10000), ("keepYearly", "7"), ("keepTimezone", "UTC --yes"):
+            self.assertIn(f"spec.{field}", self.refusal(self.protected(source, retention="1d", **{field: value})))
+
+        def policy_after_truncation(job):
+            self.kubectl(f"create job --from=cronjob/main-retention {job}")
+            self.wait(f"job/{job}", "Complete")
+            return json.loads(self.place.tikv_pitr("keep", "-s", self.minio.url("main"), "--json"))["long_term"]["policy"]
+
+        def wait_for_next_step(words):
+            wait_until(f"the status says `{words}`", 120, lambda: words in self.status("protectedcluster", "main").get("nextStep", ""))
+
+        self.apply(self.location(), self.protected(source, retention="1d", keepWeekly=4, keepMonthly=12, keepYearly=7, keepTimezone="Europe/Berlin"))
+        self.wait("protectedcluster/main", "Recoverable")
+        wait_until("the log was flushed", 60, lambda: self.is_flushed(source))
+        policy = {"weekly": 4, "monthly": 12, "yearly": 7, "timezone": "Europe/Berlin"}
+        self.assertEqual(policy_after_truncation("first"), policy)
+
+        self.apply(self.protected(source, retention="1d", keepMonthly=3, keepYearly=10))
+        wait_for_next_step("--keep-monthly=3 --shorten-policy")
+        self.assertEqual(policy_after_truncation("second"), policy | {"yearly": 10})
+
+        self.apply(self.protected(source, retention="1d", keepTimezone="Europe/Nowhere"))
+        wait_for_next_step("correct `keepTimezone`")
+
     def test_deletion_can_be_forced_when_the_cluster_is_gone(self):
         self.install()
         source = Cluster(self.place, "source").start()
