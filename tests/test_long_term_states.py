@@ -239,6 +239,55 @@ class Protection(WithWorkplace):
         it.run("archive", "repair", "--from", copy)
         self.assert_states(it, ["audit", monthly(3)])
 
+    def test_a_repair_brings_back_a_named_state_unless_it_was_released_and_moves_no_name(self) -> None:
+        it = Months(self.place)
+        it.keep_a_quarter()
+        copy = f"local://{self.place.path('copy')}"
+        it.run("archive", "copy", "--to", copy)
+
+        # `serve` stores a new index long before anybody repairs the archive.
+        shutil.rmtree(it.archive / STATES_DIR)
+        it.run("log", "truncate", "--keep-monthly", 12, "--yes")
+        it.run("archive", "repair", "--from", copy)
+        self.assert_states(it, QUARTER)
+
+        shutil.rmtree(it.archive / STATES_DIR)
+        it.run("keep", "audit", "--only")
+        it.run("log", "truncate", "--keep-monthly", 12, "--yes")
+        former = f"audit.{it.audit_at}"
+        it.expected |= {former: it.expected["audit"], "audit": it.data}
+        it.run("archive", "repair", "--from", copy)
+        self.assert_states(it, [monthly(1), former, monthly(2), monthly(3), "audit"])
+
+        it.run("release", former)
+        it.run("log", "truncate", "--keep-monthly", 12, "--yes")
+        it.run("archive", "repair", "--from", copy)
+        self.assertEqual(it.names(), [monthly(1), monthly(2), monthly(3), "audit"])
+
+    def test_a_damaged_index_does_not_stop_the_copy_of_the_log_and_a_state_lost_with_it_is_reported(self) -> None:
+        it = Months(self.place)
+        it.keep_a_quarter()
+        copy = f"local://{self.place.path('copy')}"
+        it.run("archive", "copy", "--to", copy)
+        it.serve()
+        it.write({MONTH_KEY: b"new"})
+        it.stop()
+
+        index, february = it.archive / STATES_DIR / "index", it.folder_of(last_second(2))
+        for file in *index.iterdir(), february / "tikv-pitr/state.json":
+            file.write_text("damaged")
+        self.assertIn("index of the long-term states is damaged", it.failure(20, "archive", "copy", "--to", copy))
+        self.assertEqual(it.scan("latest", copy), it.data)
+
+        shutil.rmtree(index)
+        warning = f"{february.name}/ may be a long-term state"
+        # The first verification stores an index without that state.
+        for _ in range(2):
+            self.assertIn(warning, it.failure(0, "verify", "data"))
+        it.run("archive", "repair", "--from", copy)
+        self.assertNotIn(warning, it.failure(0, "verify", "data"))
+        self.assert_states(it, QUARTER)
+
     def test_a_damaged_shared_file_is_reported_for_every_state_and_repaired_from_the_copy(self) -> None:
         it = Months(self.place)
         it.keep_a_quarter()

@@ -118,8 +118,13 @@ impl Copier {
     /// Copies what the source has now. The caller [judges](CopyReport::judge) the report.
     pub async fn run(&self) -> Result<CopyReport, Failure> {
         let start = self.start_pass();
-        let damage = Box::pin(self.copy_snapshots()).await?;
-        Box::pin(self.copy_log(start, damage)).await
+        let (damage, failure) = match Box::pin(self.copy_snapshots()).await {
+            // As in `follow`, a damaged index of the long-term states must not keep the log from being copied.
+            Err(failure) if failure.code == Code::ArchiveDamaged => (Vec::new(), Some(failure)),
+            copied => (copied?, None),
+        };
+        let report = Box::pin(self.copy_log(start, damage)).await?;
+        failure.map_or(Ok(report), Err)
     }
 
     /// Copies until the future is dropped, and passes the result of each pass to `report`. No failure ends it.

@@ -10,6 +10,7 @@ use pitr_format::Ts;
 use pitr_format::object_name::SNAPSHOT_HEAD;
 use pitr_foundation::time;
 use pitr_timeline::snapshot_folders::list_path;
+use pitr_timeline::states::merging::rename_conflicts;
 use pitr_timeline::states::recovery::{self, Unindexed};
 use pitr_timeline::states::store::{self, INDEX_DIR};
 use pitr_timeline::states::{Index, State, damage, record};
@@ -37,13 +38,13 @@ pub(super) async fn repair(
     if of_copy == Index::default() && store::is_unused(storage).await? {
         return Ok(());
     }
-    let (mut index, was_lost) = repair_index(repair, &of_copy).await?;
+    let mut index = repair_index(repair, &of_copy).await?;
 
-    // A state that the policy retains was lost, unless an earlier policy has deleted it. A name may have been released.
+    // A state that the policy or a name retains was lost, unless retention has deleted it.
     let mut offered = of_copy.states;
     offered.retain(|state| !index.expired.contains(&state.folder));
-    if !was_lost {
-        offered.iter_mut().for_each(|state| state.names.clear());
+    for state in &mut offered {
+        rename_conflicts(state, &index);
     }
     let lost = missing(&index, &offered, time::local_now(), |state| {
         state.is_discarded(archive)
@@ -88,8 +89,8 @@ pub(super) async fn repair(
     Ok(())
 }
 
-/// Returns the repaired index, and whether the archive had none.
-async fn repair_index(repair: &Repair, of_copy: &Index) -> Result<(Index, bool), Failure> {
+/// Returns the repaired index.
+async fn repair_index(repair: &Repair, of_copy: &Index) -> Result<Index, Failure> {
     let (storage, is_dry_run) = (&repair.transfer.to, repair.write == Write::Never);
     let mut index = match store::read(storage).await {
         Err(failure) if failure.code == Code::ArchiveDamaged => {
@@ -101,7 +102,7 @@ async fn repair_index(repair: &Repair, of_copy: &Index) -> Result<(Index, bool),
             if is_dry_run || store::write(storage, &index).await? {
                 repair.note_repaired(Damage::new(INDEX_DIR, failure.what));
             }
-            return Ok((index, false));
+            return Ok(index);
         }
         read => read?,
     };
@@ -143,7 +144,7 @@ async fn repair_index(repair: &Repair, of_copy: &Index) -> Result<(Index, bool),
         let what = "the index of the long-term states lacks this state";
         repair.note_repaired(Damage::new(&state.folder, what));
     }
-    Ok((index, was_lost))
+    Ok(index)
 }
 
 /// Copies the states of which the archive has neither an entry nor a record.

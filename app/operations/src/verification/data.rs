@@ -20,6 +20,7 @@ use pitr_timeline::assessment::{self, Assessment, Content};
 use pitr_timeline::meanwhile::Watch;
 use pitr_timeline::repair::{close_filled_gaps, repair};
 use pitr_timeline::states::folder_of;
+use pitr_timeline::states::recovery::Unindexed;
 use pitr_timeline::states::store::{self, INDEX_DIR};
 use pitr_timeline::{Timeline, base, latest};
 
@@ -221,6 +222,13 @@ pub async fn check_with_key(
             if index.is_lost() {
                 let warning = "the index of the long-term states is missing; a verification or truncation that can write to the archive rebuilds it from their records";
                 checked.found.warnings.push(warning.to_owned());
+            }
+            let unindexed = Box::pin(Unindexed::find(&storage, &index)).await?;
+            for folder in unindexed.unidentified {
+                checked.found.warnings.push(format!(
+                    "{folder} may be a long-term state that cannot be restored, because it has neither an entry in the index nor an \
+                     intact record; `archive repair` recovers it from a copy. Do not delete it: other states may share its files"
+                ));
             }
             Box::pin(long_term::check(
                 &timeline,

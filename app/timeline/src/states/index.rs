@@ -227,9 +227,12 @@ impl Index {
             }
         }
 
-        let oldest = representatives.first().map(|first| self.states[*first].at);
+        let oldest_sound = (representatives.iter())
+            .map(|position| &self.states[*position])
+            .find(|state| state.is_sound())
+            .map_or(Ts::MAX, |state| state.at);
         for position in representatives {
-            if Some(self.states[position].at) == oldest && reasons[position].is_empty() {
+            if self.states[position].at <= oldest_sound && reasons[position].is_empty() {
                 reasons[position].clone_from(&unfilled);
             }
         }
@@ -299,6 +302,15 @@ mod tests {
         let year = Period::containing(Unit::Year, Ts::ZERO, &TimeZone::UTC);
         index.states[3].periods.extend(year);
         assert_eq!(retained(&index, Ts::MAX), [false, false, true, true]);
+    }
+
+    #[test]
+    fn an_oldest_state_that_is_not_sound_does_not_displace_the_next_one() {
+        let mut index = four_months();
+        (index.policy.monthly, index.policy.yearly) = (1, 1);
+        assert_eq!(retained(&index, Ts::MAX), [true, false, false, true]);
+        index.states[0].doubt = Some("the log differs".to_owned());
+        assert_eq!(retained(&index, Ts::MAX), [true, true, false, true]);
     }
 
     #[test]

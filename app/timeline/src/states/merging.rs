@@ -34,19 +34,34 @@ pub fn merge(index: &mut Index, other: &State, now: Ts) {
     for state in index.states.iter_mut().filter(|state| state.at != other.at) {
         for known in &mut state.names {
             if names.iter().any(|name| name.name == known.name) {
-                known.name = format!("{}.{}", known.name, state.at);
+                known.name = qualified(&known.name, state.at);
             }
         }
     }
+}
+
+/// Changes each name of `state` that means another time in `index` to `NAME.<tso>`, so that a [`merge`] changes the meaning of none.
+pub fn rename_conflicts(state: &mut State, index: &Index) {
+    let at = state.at;
+    for own in &mut state.names {
+        let others = index.states.iter().filter(|other| other.at != at);
+        let mut taken = others.flat_map(|other| &other.names);
+        if taken.any(|name| name.name == own.name) {
+            own.name = qualified(&own.name, at);
+        }
+    }
+}
+
+fn qualified(name: &str, at: Ts) -> String {
+    format!("{name}.{at}")
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    #[test]
-    fn a_name_that_has_moved_still_retains_its_former_state() {
-        let state = |at: u64, names: &[&str]| State {
+    fn state(at: u64, names: &[&str]) -> State {
+        State {
             at: Ts::new(at),
             folder: at.to_string(),
             names: names
@@ -57,7 +72,22 @@ mod tests {
                 })
                 .collect(),
             ..State::default()
+        }
+    }
+
+    #[test]
+    fn a_state_that_comes_back_takes_no_name_from_another_time() {
+        let index = Index {
+            states: vec![state(1, &["same"]), state(2, &["audit"])],
+            ..Index::default()
         };
+        let mut lost = state(1, &["audit", "other", "same"]);
+        rename_conflicts(&mut lost, &index);
+        assert_eq!(lost, state(1, &["audit.1", "other", "same"]));
+    }
+
+    #[test]
+    fn a_name_that_has_moved_still_retains_its_former_state() {
         let mut index = Index {
             states: vec![state(1, &["audit"]), state(2, &[])],
             ..Index::default()

@@ -27,7 +27,9 @@ fn restore_policy(policy: &mut KeepPolicy, recorded: &KeepPolicy) {
 pub struct Unindexed {
     /// The states that have a record, but no entry.
     pub states: Vec<State>,
-    /// The policy in the record of each of them.
+    /// The folders that may be states, but have neither an entry nor an intact record. Only a copy can bring them back.
+    pub unidentified: Vec<String>,
+    /// The policy in the record of each of [`Unindexed::states`].
     policies: Vec<KeepPolicy>,
     /// The expired states that these records name.
     expired: BTreeSet<String>,
@@ -86,14 +88,21 @@ impl Unindexed {
             }
         }
 
-        unknown.retain(|folder, _| !index.unfinished.contains_key(folder) && !has_record(folder));
+        unknown.retain(|folder, _| {
+            !index.unfinished.contains_key(folder)
+                && found.states.iter().all(|state| state.folder != *folder)
+        });
         for (folder, bytes) in std::mem::take(&mut unknown) {
             let mut states = index.states.iter().chain(&found.states);
             let is_superseded = states.any(|state| state.supersedes(&folder));
             if index.expired.contains(&folder) || found.expired.contains(&folder) {
                 found.retired.insert(folder, bytes);
-            } else if is_superseded || !sizes.contains_key(&list_path(&folder)) {
-                // Any other folder with a list may be a state whose record is lost, so it is never deleted.
+            } else if has_record(&folder)
+                || (!is_superseded && sizes.contains_key(&list_path(&folder)))
+            {
+                // It may be a state whose record is damaged or lost, so it is never deleted.
+                found.unidentified.push(folder);
+            } else {
                 unknown.insert(folder, bytes);
             }
         }
@@ -266,6 +275,23 @@ mod tests {
         store::update(&storage, |_| Ok(())).await.unwrap();
         let index = store::read(&storage).await.unwrap();
         assert_eq!((index.generation, index.states), (1, states));
+    }
+
+    #[tokio::test]
+    async fn a_state_without_an_entry_and_an_intact_record_is_reported_and_left_alone() {
+        let storage = fixture::storage();
+        let states = put_months(&storage, 3).await;
+        let mut folders = [states[0].folder.clone(), states[1].folder.clone()];
+        folders.sort();
+        let (lost, damaged) = (record::path(&folders[0]), record::path(&folders[1]));
+        storage.delete(&lost).await.unwrap();
+        storage.put(&damaged, "x".into()).await.unwrap();
+
+        let index = adopt(&storage).await.unwrap();
+        assert_eq!(index.states.len(), 1);
+        assert!(index.unfinished.is_empty() && index.retired.is_empty());
+        let found = Unindexed::find(&storage, &index).await.unwrap();
+        assert_eq!(found.unidentified, folders);
     }
 
     #[tokio::test]
