@@ -242,6 +242,8 @@ pub struct VersionSpan<'a> {
     pub key: &'a [u8],
     /// When it was committed.
     pub committed: Ts,
+    /// When its transaction began.
+    pub started: Ts,
     /// When the next one was; [`Ts::MAX`] if the period has no later one.
     pub until: Ts,
     /// `None` for a deletion.
@@ -258,20 +260,24 @@ pub fn visit_versions(
     visit: &mut dyn FnMut(&VersionSpan<'_>) -> ControlFlow<()>,
 ) -> Result<ControlFlow<()>, BrowseError> {
     let (mut encoded, mut key) = (Vec::new(), Vec::new());
-    // The version that waits for the one before it: its commit, its end and its value.
-    let mut newer: Option<(Ts, Ts, Option<Vec<u8>>)> = None;
-    let mut pass_on =
-        |key: &[u8], version: Option<(Ts, Ts, Option<Vec<u8>>)>, earlier: Option<&[u8]>| {
-            version.map_or(ControlFlow::Continue(()), |(committed, until, value)| {
+    // The version that waits for the one before it: its commit, its start, its end and its value.
+    type Waiting = Option<(Ts, Ts, Ts, Option<Vec<u8>>)>;
+    let mut newer: Waiting = None;
+    let mut pass_on = |key: &[u8], version: Waiting, earlier: Option<&[u8]>| {
+        version.map_or(
+            ControlFlow::Continue(()),
+            |(committed, started, until, value)| {
                 visit(&VersionSpan {
                     key,
                     committed,
+                    started,
                     until,
                     value: value.as_deref(),
                     earlier,
                 })
-            })
-        };
+            },
+        )
+    };
     for record in records(engine, range) {
         let record = record?;
         if record.key() != encoded {
@@ -291,6 +297,7 @@ pub fn visit_versions(
             Visibility::Undecided => continue,
             visibility => visibility == Visibility::Present,
         };
+        let started = write.start_ts;
         let value = match write.short_value {
             Some(value) if is_present => Some(value.to_vec()),
             _ => value_of(
@@ -302,7 +309,7 @@ pub fn visit_versions(
         if pass_on(&key, newer.take(), value.as_deref()).is_break() {
             return Ok(ControlFlow::Break(()));
         }
-        newer = Some((record.committed, until, value));
+        newer = Some((record.committed, started, until, value));
     }
     Ok(pass_on(&key, newer, None))
 }

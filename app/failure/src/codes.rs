@@ -767,6 +767,24 @@ codes! {
         effect: "Nothing was exported, and its files are unchanged.",
         action: "Set `--to` to an empty or a new directory."
     }
+    NoChangedRows = 1570 => NotFound {
+        title: "There are no changes to undo",
+        cause: "The tables were not changed by that transaction or in that period, or the changes have not reached the archive yet.",
+        effect: "No file was written.",
+        action: "Run `tikv-pitr tables history DB.TABLE -s URL` to list the transactions. After a recent change, wait for the next flush of the log."
+    }
+    TableChangedSince = 1571 => Conflict {
+        title: "The table has changed too much for an undo",
+        cause: "Since the time to restore, the table was dropped or truncated, a column was modified or dropped, or partitions were removed, exchanged or reorganized.",
+        effect: "No file was written.",
+        action: "Get the earlier rows with `tikv-pitr tables export DB.TABLE --at TIME --to DIR -s URL`, load them into another database, and repair the table from there. Other tables can be undone by name."
+    }
+    TooManyDependentRows = 1572 => Conflict {
+        title: "Too many rows depend on each other for an undo",
+        cause: "A statement has shifted or permuted the values of a unique key across a large table.",
+        effect: "No file was written.",
+        action: "Get the earlier rows with `tikv-pitr tables export DB.TABLE --at TIME --to DIR -s URL`, load them into another database, and repair the table from there."
+    }
     AdminAddressTaken = 1601 => Conflict {
         title: "The status address is in use",
         cause: "Another process, possibly another `serve`, listens on the address.",

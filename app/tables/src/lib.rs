@@ -7,11 +7,15 @@
 //! | [`verdict`] | which doubts about an archive concern rows |
 //! | [`catalog`] | databases, tables and DDL jobs in a period, and where the rows of a table are read |
 //! | [`export`] | tables as SQL or CSV files |
+//! | [`changes`] | the transactions of a table, and the versions of a row |
+//! | [`undo`] | SQL that undoes changes |
 
 pub mod catalog;
+pub mod changes;
 pub mod export;
 pub mod name;
 pub mod table;
+pub mod undo;
 pub mod verdict;
 
 pub use catalog::{Catalog, Since, Source};

@@ -232,6 +232,7 @@ impl Volume {
                 let version = VersionSpan {
                     key,
                     committed: *committed,
+                    started: committed.prev(),
                     until,
                     value: value.as_deref(),
                     earlier: earlier.and_then(|(_, value)| value.as_deref()),

@@ -83,6 +83,7 @@ impl History {
                 let version = VersionSpan {
                     key: &key,
                     committed: Ts::new(*at),
+                    started: Ts::new(*at).prev(),
                     until,
                     value: value.as_deref().map(str::as_bytes),
                     earlier: None,

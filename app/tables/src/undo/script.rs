@@ -1,0 +1,168 @@
+//! The file of an undo: its session, its transactions, and the count of the rows that it changed.
+//!
+//! Comments contain only times and numbers, since a name or a value could end them.
+
+use std::fs::{self, File};
+use std::io::{self, BufWriter, ErrorKind, Read, Write};
+use std::path::{Path, PathBuf};
+
+use pitr_failure::{Code, Failure};
+use pitr_format::Ts;
+use pitr_foundation::time;
+use pitr_rows::sql;
+
+use super::Counts;
+
+const FIRST_LINE: &str = "-- Written by tikv-pitr tables undo.\n";
+/// A transaction ends after this many rows,
+const MAX_ROWS: usize = 1_000;
+/// or after this much SQL.
+const MAX_BYTES: usize = 4 << 20;
+
+/// See the module. The file gets its name when it is complete.
+pub(super) struct Script {
+    path: PathBuf,
+    partial: PathBuf,
+    out: BufWriter<File>,
+    /// The rows and bytes of the open transaction.
+    rows: usize,
+    bytes: usize,
+}
+
+impl Script {
+    pub fn create(path: &Path) -> Result<Self, Failure> {
+        let failure = |error: io::Error| Failure::of_path(Code::CannotWriteFile, path, error);
+        if !is_replaceable(path).map_err(failure)? {
+            let what = "it exists, and is not the file of an earlier undo";
+            return Err(Failure::of_path(Code::CannotWriteFile, path, what)
+                .action("set `--to` to the name of a new file"));
+        }
+        let mut partial = path.as_os_str().to_owned();
+        partial.push(format!(".{}.partial", std::process::id()));
+        Ok(Script {
+            path: path.to_owned(),
+            out: BufWriter::new(File::create(&partial).map_err(failure)?),
+            partial: partial.into(),
+            rows: 0,
+            bytes: 0,
+        })
+    }
+
+    /// Writes the header. `times`: the undone period, and the end of the archive.
+    pub fn begin(&mut self, times: [Ts; 3], is_exact: bool) -> Result<(), Failure> {
+        let [since, until, end] = times.map(time::line);
+        let doubt = if is_exact {
+            ""
+        } else {
+            "-- NOT VERIFIED: the archive may lack changes, so the restored values may be wrong.\n"
+        };
+        self.write(&format!(
+            "{FIRST_LINE}\
+             -- It undoes changes after {since}, up to {until}.\n\
+             -- Rows that were changed again up to {end} are omitted.\n\
+             -- A statement has no effect if its row was changed after that, so the file can be run again.\n\
+             -- Run it in a session of its own. Its last statement shows how many rows it restored.\n\
+             {doubt}{}\
+             SET foreign_key_checks = 0;\n\
+             SET tidb_opt_write_row_id = 1;\n\
+             SET @restored = 0;\n",
+            sql::SESSION
+        ))
+    }
+
+    /// Adds the SQL for one row. Its last statement changes that row or none.
+    pub fn add(&mut self, statement: &str) -> Result<(), Failure> {
+        if self.rows == 0 {
+            self.write("BEGIN PESSIMISTIC;\n")?;
+        }
+        self.write(statement)?;
+        self.write(";\nSET @restored = @restored + ROW_COUNT();\n")?;
+        self.rows += 1;
+        self.bytes += statement.len();
+        if self.rows >= MAX_ROWS || self.bytes >= MAX_BYTES {
+            self.commit()?;
+        }
+        Ok(())
+    }
+
+    fn commit(&mut self) -> Result<(), Failure> {
+        if self.rows > 0 {
+            self.write("COMMIT;\n")?;
+        }
+        (self.rows, self.bytes) = (0, 0);
+        Ok(())
+    }
+
+    /// Begins a transaction that deletes some rows and inserts each again.
+    pub fn begin_exchange(&mut self) -> Result<(), Failure> {
+        self.commit()?;
+        self.write(
+            "-- These rows have exchanged unique values. All of them are restored, or none.\n\
+             BEGIN PESSIMISTIC;\n\
+             SET @steps = 0;\n",
+        )
+    }
+
+    pub fn add_to_exchange(&mut self, statement: &str) -> Result<(), Failure> {
+        self.write(statement)?;
+        self.write(";\nSET @steps = @steps + ROW_COUNT();\n")
+    }
+
+    /// The server decides whether to commit, because a client may continue after an error, and a deleted row would then be lost.
+    pub fn end_exchange(&mut self, rows: usize) -> Result<(), Failure> {
+        let steps = 2 * rows;
+        self.write(&format!(
+            "SET @statement = IF(@steps = {steps}, 'COMMIT', 'ROLLBACK');\n\
+             PREPARE conditional FROM @statement;\n\
+             EXECUTE conditional;\n\
+             ROLLBACK;\n\
+             SET @restored = @restored + IF(@steps = {steps}, {rows}, 0);\n"
+        ))
+    }
+
+    pub fn publish(mut self, counts: &Counts) -> Result<(), Failure> {
+        self.commit()?;
+        let expected = counts.expected();
+        self.write(&format!(
+            "SET tidb_opt_write_row_id = DEFAULT;\n\
+             SET foreign_key_checks = DEFAULT;\n\
+             SELECT @restored AS restored, {expected} - @restored AS skipped;\n"
+        ))?;
+        let synced = self
+            .out
+            .flush()
+            .and_then(|()| self.out.get_ref().sync_all());
+        let renamed = synced.and_then(|()| fs::rename(&self.partial, &self.path));
+        renamed.map_err(|error| self.failure(error))
+    }
+
+    fn write(&mut self, text: &str) -> Result<(), Failure> {
+        let written = self.out.write_all(text.as_bytes());
+        written.map_err(|error| self.failure(error))
+    }
+
+    fn failure(&self, error: io::Error) -> Failure {
+        Failure::of_path(Code::CannotWriteFile, &self.path, error)
+    }
+}
+
+impl Drop for Script {
+    fn drop(&mut self) {
+        // It no longer exists if the file was published.
+        let _ = fs::remove_file(&self.partial);
+    }
+}
+
+fn is_replaceable(path: &Path) -> io::Result<bool> {
+    match fs::symlink_metadata(path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(true),
+        Err(error) => Err(error),
+        Ok(metadata) if !metadata.is_file() => Ok(false),
+        Ok(_) => {
+            let mut start = Vec::new();
+            let mut limited = File::open(path)?.take(FIRST_LINE.len() as u64);
+            limited.read_to_end(&mut start)?;
+            Ok(start.is_empty() || start == FIRST_LINE.as_bytes())
+        }
+    }
+}

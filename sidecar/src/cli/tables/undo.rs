@@ -1,0 +1,196 @@
+//! `tables undo`: writes the SQL that undoes a transaction or a period, and lists the rows that were changed again.
+
+use std::fmt;
+use std::path::PathBuf;
+
+use pitr_failure::Exit;
+use pitr_format::Ts;
+use pitr_foundation::plural::counted;
+use pitr_foundation::time::{self, Point};
+use pitr_tables::undo::{self, Request, Selection};
+use pitr_tables::{Name, Since};
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use super::args::{catalog, one_line, warn};
+use super::history::Columns;
+use crate::cli::Outcome;
+use crate::cli::args::OutputArgs;
+use crate::cli::output::Lines;
+use crate::cli::past_args::PastArgs;
+
+const EXAMPLES: &str = "\
+Examples:
+  tikv-pitr tables undo shop.orders --transaction 462381923817439233 --to undo.sql -s s3://BUCKET/prod
+  tikv-pitr tables undo shop --since 20:48 --until 20:51 --to undo.sql -s s3://BUCKET/prod
+
+Nothing is executed: review the file, and run it with
+`mysql --default-character-set=utf8mb4 < undo.sql`. Rows that were changed again are listed, and get
+no statement. A statement also skips its row if that differs when the file runs. Foreign keys are
+not checked and do not cascade, so name every table that the changes have reached.";
+
+/// Arguments of `tables undo`.
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub struct Args {
+    /// Tables as `DB.TABLE`, or databases for all their tables.
+    #[arg(value_name = "NAME", required = true)]
+    names: Vec<Name>,
+    /// Write the SQL to this file. Only the file of an earlier undo is replaced.
+    #[arg(long, value_name = "FILE")]
+    to: PathBuf,
+    /// Undo the transaction with this commit TSO, as `tables history` prints it. If two have the same, append `/` and the start TSO.
+    #[arg(long, value_name = "TSO", value_parser = transaction, required_unless_present = "since", conflicts_with_all = ["since", "until"])]
+    transaction: Option<Selection>,
+    /// Undo all changes after this time: a date and time, `20:48`, `-10m`, Unix time, a TSO, or the name of a pin.
+    #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
+    since: Option<String>,
+    /// Keep the changes after this time. Default: `latest`, so that valid changes since `--since` are undone too.
+    #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
+    until: Option<String>,
+    #[command(flatten)]
+    pub(super) past: PastArgs,
+    #[command(flatten)]
+    output: OutputArgs,
+}
+
+/// A row in conflict, or the result. With `--json` there is one document per line.
+#[derive(Debug, Serialize, JsonSchema)]
+#[serde(tag = "kind", rename_all = "snake_case")]
+pub(in crate::cli) enum Line {
+    /// A row that is not restored, because of a later change.
+    Conflict {
+        /// `DB.TABLE`, quoted where necessary.
+        name: String,
+        /// Its primary key. Without one, its `_tidb_rowid` and all its columns.
+        row: Columns,
+        /// The commit of a later change of it, or of a row that has one of its unique values.
+        changed: time::Shown,
+    },
+    /// The result: the last line.
+    Total {
+        /// The time whose rows are restored.
+        since: time::Shown,
+        /// The end of the undone changes.
+        until: time::Shown,
+        /// The value of `--to`.
+        to: String,
+        /// The number of rows that the SQL inserts again.
+        inserts: u64,
+        /// The number of rows that it changes back.
+        updates: u64,
+        /// The number of rows that it deletes.
+        deletes: u64,
+        /// The number of rows in conflict.
+        conflicts: u64,
+        /// If false, the archive may lack changes, and the exit code is 23.
+        exact: bool,
+    },
+}
+
+fn transaction(text: &str) -> Result<Selection, String> {
+    let tso = |text: &str| match text.parse::<u64>() {
+        Ok(tso) if tso > 0 => Ok(Ts::new(tso)),
+        _ => Err("use the TSO at the start of a line of `tables history`".to_owned()),
+    };
+    let (committed, started) = match text.split_once('/') {
+        Some((committed, started)) => (tso(committed)?, Some(tso(started)?)),
+        None => (tso(text)?, None),
+    };
+    Ok(Selection::Transaction { committed, started })
+}
+
+/// Runs the command.
+pub async fn run(args: Args) -> Outcome {
+    let (past, now) = (&args.past, time::local_now());
+    let since = match args.transaction {
+        Some(transaction) => transaction.period()[0],
+        None => {
+            let text = args.since.as_deref().unwrap_or_default();
+            past.start_point(text).await?.resolve(now, None)?
+        }
+    };
+    let until = past.point(args.until.as_deref()).await?;
+    // Conflicts are found up to the end of the archive.
+    let catalog = catalog(past, Since::At(Point::Tso(since)), None).await?;
+    let latest = Some(catalog.period()[1]);
+    let until = until.unwrap_or(Point::Latest).resolve(now, latest)?;
+    let request = Request {
+        names: args.names,
+        selection: args
+            .transaction
+            .unwrap_or(Selection::Period([since, until])),
+        to: args.to,
+    };
+
+    let (mut out, options) = (Lines::new(args.output.json), past.options());
+    let writing = undo::run(&catalog, &request, &options, |conflict| {
+        out.print(&Line::Conflict {
+            name: conflict.name.to_string(),
+            row: conflict.row.into(),
+            changed: time::show(conflict.changed),
+        })
+    });
+    let written = Box::pin(writing).await?;
+    out.flush();
+    warn(&written.warnings);
+
+    let ([since, until], counts) = (request.selection.period(), written.counts);
+    out.print(&Line::Total {
+        since: time::show(since),
+        until: time::show(until),
+        to: request.to.display().to_string(),
+        inserts: counts.inserts,
+        updates: counts.updates,
+        deletes: counts.deletes,
+        conflicts: counts.conflicts,
+        exact: written.doubt.is_none(),
+    })?;
+    written.doubt.map_or(Ok(Exit::Ok), Err)
+}
+
+impl fmt::Display for Line {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Line::Conflict { name, row, changed } => write!(
+                f,
+                "conflict with the change at {} {}  {}  {row}",
+                changed.tso,
+                changed.local,
+                one_line(name)
+            ),
+            Line::Total {
+                to,
+                inserts,
+                updates,
+                deletes,
+                conflicts,
+                ..
+            } => write!(
+                f,
+                "wrote {to} with {}, {} and {}; {} in conflict. Nothing was executed",
+                counted(inserts, "insert"),
+                counted(updates, "update"),
+                counted(deletes, "delete"),
+                counted(conflicts, "row")
+            ),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_transaction_is_its_commit_and_optionally_its_start() {
+        let committed = Ts::new(20);
+        for (text, started) in [("20", None), ("20/15", Some(Ts::new(15)))] {
+            let expected = Selection::Transaction { committed, started };
+            assert_eq!(transaction(text), Ok(expected));
+        }
+        for text in ["", "0", "20/", "-1h", "20/15/1"] {
+            assert!(transaction(text).is_err(), "{text}");
+        }
+    }
+}
