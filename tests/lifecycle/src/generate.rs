@@ -110,7 +110,7 @@ impl Sequence {
     }
 }
 
-/// A table of TiDB is written and dropped. It is exported before and after a change of the archive.
+/// A table of TiDB is written, repaired and dropped. It is exported before and after a change of the archive.
 fn table_episode(rng: &mut StdRng) -> Vec<Step> {
     let (flush, snapshot) = (Step::Flush, Step::Snapshot);
     let mut steps = vec![Step::ChangeTable(TableWork::Create)];
@@ -118,6 +118,8 @@ fn table_episode(rng: &mut StdRng) -> Vec<Step> {
         steps.extend((0..4).map(|_| Step::ChangeTable(TableWork::Write(rng.random()))));
         steps.extend([flush, end]);
     }
+    // Before the drop.
+    steps.insert(steps.len() - 1, Step::UndoTable(Time::Back(8)));
     steps.extend([flush, Step::ExportTable(None)]);
 
     steps.extend(match rng.random_range(0..4) {

@@ -374,6 +374,8 @@ pub enum Step {
     ChangeTable(TableWork),
     /// `tables export`, with `--at` or without.
     ExportTable(Option<Time>),
+    /// `tables history` since this time, and `tables undo` of the next changes.
+    UndoTable(Time),
     /// `gaps` and `status`, and a restore of the edges of what they call restorable.
     Gaps,
     /// A reader.

@@ -402,6 +402,7 @@ impl World {
             Step::ReadVolume(query) => return Box::pin(self.read_volume(query)).await.map(drop),
             Step::ChangeTable(work) => self.change_table(work),
             Step::ExportTable(time) => return Box::pin(self.check_export(time)).await.map(drop),
+            Step::UndoTable(since) => return Box::pin(self.check_undo(since)).await.map(drop),
             Step::Gaps => return self.check_gaps().await,
             Step::Read(reader, time) => return self.check_reader(reader, time).await,
             Step::ReadStates => return Box::pin(self.check_states()).await,

@@ -1,6 +1,7 @@
 //! A table of TiDB, `shop.orders`, which is created, written and dropped. Its keys are encoded here, without any code of the product.
 
 mod export;
+mod undo;
 
 use std::collections::BTreeMap;
 

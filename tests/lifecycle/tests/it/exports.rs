@@ -1,4 +1,4 @@
-//! Sequences in which a table of TiDB is exported across snapshots, gaps and truncations.
+//! Sequences in which a table of TiDB is exported or repaired across snapshots, gaps and truncations.
 
 use pitr_lifecycle::Step::*;
 use pitr_lifecycle::steps::Command::{SortJob, TruncateUntil};
@@ -72,4 +72,25 @@ fn a_table_whose_drop_is_truncated_is_refused() {
     let world = world_after(false, &steps);
 
     assert_eq!(world.export_table(None).unwrap(), Reply::Refused);
+}
+
+#[test]
+fn an_undo_spares_rows_that_were_changed_again_in_the_archive_or_after_it() {
+    for is_written_by_tikv in [false, true] {
+        let later = [write(136), write(132), Flush, Snapshot, Flush, write(131)];
+        let world = world_after(is_written_by_tikv, &[&UPDATES[..], &later].concat());
+
+        let replies = (0..12).map(|back| world.undo_table(Back(back)).unwrap());
+        assert!(replies.filter(|reply| *reply == Reply::Complete).count() > UPDATES.len());
+    }
+}
+
+#[test]
+fn an_undo_is_refused_before_a_gap_and_after_a_drop() {
+    for end in [&[LoseLogFile][..], &[DROP, Flush][..]] {
+        let world = world_after(false, &[&UPDATES[..], &[Flush], end].concat());
+        for back in 0..8 {
+            assert_eq!(world.undo_table(Back(back)).unwrap(), Reply::Refused);
+        }
+    }
 }

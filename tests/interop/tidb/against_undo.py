@@ -1,0 +1,264 @@
+"""TiDB runs the SQL of `tables undo`. The result must equal a second database, in which the undone changes never happened."""
+
+import json
+import pathlib
+import re
+import shutil
+import signal
+import unittest
+from dataclasses import dataclass
+from typing import Any
+
+from harness.ports import free_port
+from harness.workplace import TARGET, Failure, end, wait_until
+from interop.launchers.br import Br
+from interop.launchers.programs import program
+from interop.launchers.tidb import TidbCluster
+from interop.launchers.tikv_stores import LOG_START_FLAGS
+from interop.tidb import schemas
+from interop.tidb.session import Row, Session, quoted, text
+from interop.tikv.against_tikv import WithTikv
+
+SECONDS = 900
+LAX = "sql_mode = 'NO_AUTO_VALUE_ON_ZERO,ALLOW_INVALID_DATES'"
+STATEMENT = re.compile(rb"(?:--[^\n]*\n|`[^`]*`|'[^']*'|[^;`'])++;")
+# The file must not depend on the settings of the client.
+CLIENTS = (
+    ("NAMES latin1", "time_zone = '+05:45'", "sql_mode = 'ANSI_QUOTES,NO_BACKSLASH_ESCAPES,TRADITIONAL'", "autocommit = 0"),
+    ("NAMES gbk", "time_zone = '-08:00'", "sql_mode = ''", "tidb_txn_mode = 'optimistic'", "tidb_txn_assertion_level = 'OFF'"),
+)
+
+
+@dataclass
+class Case:
+    """Each text is a list of statements for one request."""
+
+    name: str
+    setup: str
+    # One transaction, which is undone.
+    wrong: str
+    # What turns the tables after `setup` into the expected result.
+    remaining: str = "DO 0"
+    # Changes that are in the archive,
+    later: str = "DO 0"
+    # and those after its end.
+    unarchived: str = "DO 0"
+    conflicts: int = 0
+    # The rows that the first run skips, because of `unarchived`.
+    skipped: int = 0
+
+
+def of_handle(name: str, definition: str, has_key: bool = True) -> Case:
+    """Of the updated, the deleted and the inserted rows, one is undone, one is a conflict, and one is protected by its guard."""
+    rows = ", ".join(f"({id}, 'w{id}', 0)" for id in range(1, 9))
+    later = "UPDATE t SET n = 20 WHERE id IN (2, 8, 12);"
+    unarchived = "UPDATE t SET n = 30 WHERE id IN (3, 13);"
+    if has_key:
+        later += "INSERT INTO t VALUES (5, 'w5', 20); INSERT INTO t VALUES (7, 'w7', 20); DELETE FROM t WHERE id = 7;"
+        unarchived += "INSERT INTO t VALUES (6, 'w6', 30);"
+    remaining = "INSERT INTO t VALUES (12, 'w12', 20), (13, 'w13', 30); UPDATE t SET n = 20 WHERE id IN (2, 8); UPDATE t SET n = 30 WHERE id = 3;"
+    if has_key:
+        remaining += "UPDATE t SET n = 20 WHERE id = 5; UPDATE t SET n = 30 WHERE id = 6; DELETE FROM t WHERE id = 7;"
+    wrong = "UPDATE t SET n = 1 WHERE id <= 3; DELETE FROM t WHERE id BETWEEN 4 AND 7; INSERT INTO t VALUES (11, 'w11', 1), (12, 'w12', 1), (13, 'w13', 1)"
+    setup = f"CREATE TABLE t {definition}; INSERT INTO t VALUES {rows}"
+    return Case(name, setup, wrong, remaining, later, unarchived, conflicts=4 if has_key else 2, skipped=3 if has_key else 2)
+
+
+def of_guard(name: str, kind: str, value: str, similar: str) -> Case:
+    """After the end of the archive, a value is replaced by one that `=` or its text would take for the same."""
+    setup = f"CREATE TABLE t (id INT PRIMARY KEY, n INT, v {kind}); INSERT INTO t VALUES (1, 0, {value}), (2, 0, {value})"
+    change = f"UPDATE t SET v = {similar} WHERE id = 2"
+    return Case(f"guard_{name}", setup, "UPDATE t SET n = 1", f"UPDATE t SET n = 1 WHERE id = 2; {change}", unarchived=change, skipped=1)
+
+
+def of_types() -> Case:
+    """Each value is in a guard, in an assignment and in an INSERT, also where TiKV evaluates the guard."""
+    setup, wrong = [], []
+    for group, kinds in schemas.TYPES.items():
+        columns = ", ".join(f"c{number} {kind} NULL" for number, kind in enumerate(kinds))
+        count = max(map(len, kinds.values()))
+        rows = [f"({step}, {', '.join(values[row % len(values)] for values in kinds.values())})" for row in range(count) for step in range(3)]
+        table, cleared = quoted(group), ", ".join(f"c{number} = NULL" for number in range(len(kinds)))
+        setup += [f"CREATE TABLE {table} (n INT, {columns}) PARTITION BY HASH (n) PARTITIONS 2", f"INSERT IGNORE INTO {table} VALUES {', '.join(rows)}"]
+        wrong += [f"UPDATE {table} SET n = 4 WHERE n = 0", f"UPDATE {table} SET {cleared} WHERE n = 1", f"DELETE FROM {table} WHERE n = 2"]
+    return Case("types", ";".join(setup), ";".join(wrong))
+
+
+def of_names() -> Case:
+    table, column = quoted("a`b';\n-- \\"), quoted("中 */ ?\"'")
+    rows = ", ".join(f"({step}, {value})" for value in schemas.TEXTS for step in range(2))
+    setup = f"CREATE TABLE {table} (n INT, {column} TEXT); INSERT INTO {table} VALUES {rows}"
+    return Case("odd `name`.", setup, f"DELETE FROM {table} WHERE n = 0; UPDATE {table} SET {column} = CONCAT({column}, {schemas.string(chr(92))})")
+
+
+COLUMNS = "id INT NOT NULL, w VARCHAR(9) COLLATE utf8mb4_general_ci NOT NULL, n INT"
+HASHED = "PARTITION BY HASH (id) PARTITIONS 3"
+UNIQUE = "CREATE TABLE t (id INT PRIMARY KEY, u INT UNIQUE, n INT); INSERT INTO t VALUES (1, 1, 0), (2, 2, 0), (3, 3, 0), (4, 4, 0)"
+SWAP = "UPDATE t SET u = -u; UPDATE t SET u = ELT(-u, 2, 1, 4, 3)"
+FAMILY = (
+    "CREATE TABLE parent (id INT PRIMARY KEY, code INT UNIQUE);"
+    "CREATE TABLE child (id INT PRIMARY KEY, code INT, FOREIGN KEY (code) REFERENCES parent (code) ON DELETE CASCADE ON UPDATE CASCADE);"
+    "INSERT INTO parent VALUES (1, 1), (2, 2); INSERT INTO child VALUES (1, 1), (2, 2)"
+)
+CASES = [
+    of_handle("integer_key", f"({COLUMNS}, PRIMARY KEY (id))"),
+    of_handle("text_key", f"({COLUMNS}, PRIMARY KEY (w, id) CLUSTERED) {HASHED}"),
+    of_handle("nonclustered", f"({COLUMNS}, PRIMARY KEY (id) NONCLUSTERED) {HASHED}"),
+    of_handle("unique_key", f"({COLUMNS}, UNIQUE KEY (w))"),
+    of_handle("no_key", f"({COLUMNS}) SHARD_ROW_ID_BITS = 4", has_key=False),
+    of_handle("no_key_partitioned", f"({COLUMNS}) {HASHED}", has_key=False),
+    of_guard("case", "VARCHAR(9) COLLATE utf8mb4_general_ci", "'ä'", "'Ä'"),
+    of_guard("padding", "VARCHAR(9)", "'a'", "'a '"),
+    of_guard("gbk", "VARCHAR(9) CHARSET gbk", "'中a'", "'中A'"),
+    of_guard("null", "VARCHAR(9)", "NULL", "''"),
+    of_guard("float", "FLOAT", "1.0000001", "1.0000002"),
+    of_guard("json", "JSON", "JSON_ARRAY('a', 1e-7)", "JSON_ARRAY('A', 1e-7)"),
+    of_guard("bit", "BIT(64)", "x'ffffffffffffffff'", "x'fffffffffffffffe'"),
+    of_guard("timestamp", "TIMESTAMP(6)", "'2024-10-27 01:30:00.000001'", "'2024-10-27 01:30:00.000002'"),
+    of_types(),
+    of_names(),
+    Case(
+        "equal_rows", "CREATE TABLE t (a INT); INSERT INTO t VALUES (1), (1), (1), (2), (2), (NULL)",
+        "DELETE FROM t WHERE a = 1 LIMIT 2; INSERT INTO t VALUES (2), (NULL); UPDATE t SET a = 1 WHERE a = 2 LIMIT 1",
+        remaining="INSERT INTO t VALUES (1), (2)", later="INSERT INTO t VALUES (1)", unarchived="INSERT INTO t VALUES (2)",
+    ),
+    Case("changed_keys", UNIQUE, "UPDATE t SET id = id + 1 ORDER BY id DESC"),
+    Case("shifted_values", UNIQUE, "UPDATE t SET u = u - 1 ORDER BY u"),
+    Case("swapped_values", UNIQUE, SWAP),
+    Case("swapped_nonclustered", UNIQUE.replace("PRIMARY KEY", "PRIMARY KEY NONCLUSTERED"), "UPDATE t SET id = -id; UPDATE t SET id = 5 + id"),
+    Case(
+        "swapped_and_changed", UNIQUE, SWAP, f"{SWAP}; UPDATE t SET n = 1 WHERE id IN (1, 3)",
+        later="UPDATE t SET n = 1 WHERE id = 1", unarchived="UPDATE t SET n = 1 WHERE id = 3", conflicts=2, skipped=2,
+    ),
+    Case(
+        "taken_values", UNIQUE, "UPDATE t SET u = u + 10", "UPDATE t SET u = u + 10 WHERE id < 3; INSERT INTO t VALUES (5, 1, 0), (6, 2, 0)",
+        later="INSERT INTO t VALUES (5, 1, 0)", unarchived="INSERT INTO t VALUES (6, 2, 0)", conflicts=1, skipped=1,
+    ),
+    Case(
+        "replaced", UNIQUE.replace("PRIMARY KEY", "PRIMARY KEY NONCLUSTERED"), "REPLACE INTO t VALUES (1, 1, 1), (2, 2, 1)",
+        "DELETE FROM t WHERE id = 2", unarchived="DELETE FROM t WHERE id = 2", skipped=1,
+    ),
+    Case(
+        "moved_rows",
+        f"CREATE TABLE a (id INT, n INT) {HASHED}; CREATE TABLE b (id INT PRIMARY KEY, n INT) {HASHED};"
+        f"CREATE TABLE c (id INT, n INT, PRIMARY KEY (n) NONCLUSTERED GLOBAL) {HASHED};"
+        + ";".join(f"INSERT INTO {table} VALUES (1, 1), (2, 2), (3, 3)" for table in "abc"),
+        ";".join(f"UPDATE {table} SET id = id + 10" for table in "abc"),
+    ),
+    Case(
+        "computed",
+        "CREATE TABLE t (a INT, n INT, k INT AS (a * 2) STORED, v INT AS (n + 1), seen TIMESTAMP(6) DEFAULT '2020-01-01' ON UPDATE NOW(6), "
+        "PRIMARY KEY (k) CLUSTERED, UNIQUE KEY (v)); INSERT INTO t (a, n) VALUES (1, 1), (2, 2), (3, 3), (4, 4)",
+        "UPDATE t SET n = 11 WHERE a = 1; UPDATE t SET n = 12, seen = seen WHERE a = 2; DELETE FROM t WHERE a = 3; UPDATE t SET a = 9 WHERE a = 4",
+    ),
+    # The later children keep their values, although their parents are deleted or changed back.
+    Case(
+        "cascades", FAMILY, "DELETE FROM parent WHERE id = 1; UPDATE parent SET code = 20 WHERE id = 2; INSERT INTO parent VALUES (3, 3)",
+        "SET foreign_key_checks = 0; INSERT INTO child VALUES (3, 3), (4, 20); SET foreign_key_checks = 1",
+        later="INSERT INTO child VALUES (3, 3)", unarchived="INSERT INTO child VALUES (4, 20)",
+    ),
+    Case(
+        "altered", UNIQUE, "UPDATE t SET n = 1; DELETE FROM t WHERE id = 4", "ALTER TABLE t ADD COLUMN added INT DEFAULT 7; RENAME TABLE t TO renamed",
+        later="ALTER TABLE t ADD COLUMN added INT DEFAULT 7; RENAME TABLE t TO renamed",
+    ),
+]
+
+
+def rows_of(session: Session, name: str) -> dict[str, list[Row]]:
+    database = session.database(name)
+    assert database
+    return {name: table.rows for name, table in database.tables.items()}
+
+
+def execute(port: int, settings: tuple[str, ...], file: pathlib.Path) -> tuple[int, int]:
+    """Returns the restored and the skipped rows. Like `mysql`, it sends each statement alone, so that earlier ones affect its parsing."""
+    with Session(port, *settings) as session:
+        ((restored, skipped),) = session.run(*STATEMENT.findall(file.read_bytes()))
+        return int(text(restored)), int(text(skipped))
+
+
+class Undo(WithTikv):
+    def record(self, kind: str) -> dict[str, int]:
+        """Returns the commit of each wrong transaction. The archive is a copy that lacks the last changes."""
+        place, log, commits = self.place, self.place.path("log"), {}
+        cluster = TidbCluster(place, "origin", own_log_backup=kind != "sidecar").start_storage().start_tidb()
+        self.addCleanup(cluster.destroy)
+        self.port, self.source, serve = cluster.port, ["-s", self.archive("copy")], None
+        session = self.session = self.enterContext(Session(cluster.port, LAX))
+        for case in CASES:
+            for name in case.name, f"{case.name} expected":
+                session.run(f"CREATE DATABASE {quoted(name)}", f"USE {quoted(name)}", case.setup)
+            session.run(case.remaining)
+
+        if kind == "stock-br":
+            br = Br(place, cluster.pd)
+            br.run("log", "start", "--task-name", "pitr", "--storage", self.archive("log"), timeout=SECONDS)
+            br.run("backup", "full", "--storage", self.archive("full"), timeout=SECONDS)
+            self.source += ["--snapshot", self.archive("full")]
+        else:
+            flags = [f"--status-addr=127.0.0.1:{free_port()}", "--set=log-backup.max-flush-interval=10s", *LOG_START_FLAGS]
+            flags += ["--store-address", cluster.tikv.store] if kind == "sidecar" else []
+            serve = place.spawn("serve", TARGET / "tikv-pitr", "serve", "-u", cluster.pd, "-s", self.archive("log"), "--temp-dir", place.path("temp"), *flags)
+            wait_until("the first snapshot", SECONDS, lambda: any(log.glob("bases/*/backupmeta")))
+
+        for case in CASES:
+            session.run(f"USE {quoted(case.name)}", "BEGIN", case.wrong, "COMMIT")
+            commits[case.name] = json.loads(session.value("SELECT @@tidb_last_txn_info"))["commit_ts"]
+            session.run(case.later)
+        last, checkpoints = session.now(), log / "v1/global_checkpoint"
+        wait_until("the log is complete", SECONDS, lambda: any(int.from_bytes(file.read_bytes(), "little") > last for file in checkpoints.glob("*.ts")))
+        if serve:
+            end(serve, signal.SIGTERM)
+        # TiKV must not write while the log is copied.
+        cluster.tikv.process.send_signal(signal.SIGSTOP)
+        try:
+            shutil.copytree(log, place.path("copy"))
+        finally:
+            cluster.tikv.process.send_signal(signal.SIGCONT)
+        for case in CASES:
+            session.run(f"USE {quoted(case.name)}", case.unarchived)
+        return commits
+
+    def tables(self, *arguments: object) -> list[Any]:
+        return [json.loads(line) for line in self.place.tikv_pitr("tables", *arguments, *self.source, "--json").splitlines()]
+
+    def check(self, kind: str) -> None:
+        program("tidb"), program("br")
+        commits = self.record(kind)
+        file = self.place.path("undo.sql")
+        for number, case in enumerate(CASES):
+            with self.subTest(case.name):
+                commit = commits[case.name]
+                selection = ("--transaction", commit) if number % 2 else ("--since", commit - 1, "--until", commit)
+                *conflicts, total = self.tables("undo", quoted(case.name), "--to", file, *selection)
+                self.assertEqual((len(conflicts), total["conflicts"], total["exact"]), (case.conflicts, case.conflicts, True))
+                if case.name == "text_key":
+                    self.assertCountEqual([line["row"] for line in conflicts], [{"w": f"w{id}", "id": str(id)} for id in (2, 5, 7, 12)])
+
+                statements, expected = total["inserts"] + total["updates"] + total["deletes"], rows_of(self.session, f"{case.name} expected")
+                self.assertEqual(execute(self.port, CLIENTS[number % 2], file), (statements - case.skipped, case.skipped))
+                self.assertEqual(rows_of(self.session, case.name), expected)
+                self.assertEqual(execute(self.port, CLIENTS[1 - number % 2], file), (0, statements))
+                self.assertEqual(rows_of(self.session, case.name), expected)
+                self.session.run(*(f"ADMIN CHECK TABLE {quoted(case.name, table)}" for table in expected))
+
+        first = self.tables("history", "integer_key.t")[0]
+        self.assertEqual([first["committed"]["tso"], first["inserted"], first["updated"], first["deleted"]], [commits["integer_key"], 3, 3, 4])
+        for name in "integer_key.t", "nonclustered.t":
+            versions = [(line["change"], line["values"]["n"]) for line in self.tables("history", name, "--row", 5)]
+            self.assertEqual(versions, [("insert", "20"), ("delete", "0"), ("initial", "0")])
+        with self.assertRaisesRegex(Failure, "PITR1570"):
+            self.tables("undo", "integer_key.t", "--to", file, "--transaction", commits["text_key"])
+
+    def test_the_log_of_a_sidecar(self) -> None:
+        self.check("sidecar")
+
+    def test_the_log_of_tikv(self) -> None:
+        self.check("own-log")
+
+    def test_an_archive_that_only_br_wrote(self) -> None:
+        self.check("stock-br")
+
+
+if __name__ == "__main__":
+    unittest.main()

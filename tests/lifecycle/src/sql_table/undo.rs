@@ -1,0 +1,164 @@
+//! Runs `tables history` and `tables undo`. The SQL is applied to the rows of the model, including those that are not in the archive yet.
+
+use std::collections::BTreeSet;
+use std::fs;
+
+use pitr_failure::{Code, Failure};
+use pitr_format::Ts;
+use pitr_foundation::time::Point;
+use pitr_operations::past::{Access, Options};
+use pitr_tables::undo::{self, Request, Selection};
+use pitr_tables::{Catalog, Name, Since, changes};
+use pitr_timeline::{LogSource, When};
+
+use super::{Rows, SqlTable};
+use crate::answers::require_cause;
+use crate::steps::Time;
+use crate::{Invariant, Reply, Violation, World};
+
+/// The undone period has at most so many changes. The others are later ones.
+const UNDONE_CHANGES: usize = 3;
+
+/// What the product has said.
+struct Undone {
+    /// The end of the archive.
+    end: Ts,
+    transactions: BTreeSet<Ts>,
+    conflicts: BTreeSet<i64>,
+    /// `None` if it found nothing to undo.
+    sql: Option<String>,
+    has_warned: bool,
+    is_inexact: bool,
+}
+
+impl SqlTable {
+    /// The commits after a time that changed a row, each with its primary key.
+    fn changes_after(&self, since: Ts) -> Vec<(Ts, i64)> {
+        let note = |at: Ts, id: i64| self.rows_at(at).and_then(|mut rows| rows.remove(&id));
+        let written = self.0.iter().flat_map(|table| &table.changes);
+        written
+            .map(|(at, id, _)| (*at, *id))
+            .filter(|(at, id)| *at > since && note(*at, *id) != note(at.prev(), *id))
+            .collect()
+    }
+}
+
+impl World {
+    /// As [`Step::UndoTable`](crate::Step::UndoTable), but returns how the product has answered.
+    pub fn undo_table(&self, since: Time) -> Result<Reply, Violation> {
+        self.block_on(Box::pin(self.check_undo(since)))
+    }
+
+    pub(crate) async fn check_undo(&self, since: Time) -> Result<Reply, Violation> {
+        let (table, since) = (&self.model.table, self.resolve(since));
+        let changes = table.changes_after(since);
+        let times = changes.iter().map(|(at, _)| *at).take(UNDONE_CHANGES);
+        let until = times.filter(|at| *at <= self.checkpoint).max();
+        let until = until.unwrap_or(self.checkpoint);
+        let undone = match Box::pin(self.undo_once([since, until])).await {
+            Ok(undone) => undone,
+            Err(failure) => return require_cause(&failure).map(|()| Reply::Refused),
+        };
+        if undone.is_inexact {
+            return Ok(Reply::Warned);
+        }
+
+        let [before, after, archived] =
+            [since, until, undone.end].map(|at| table.rows_at(at).unwrap_or_default());
+        let logged = changes.iter().filter(|(at, _)| *at <= undone.end);
+        let transactions: BTreeSet<_> = logged.clone().map(|(at, _)| *at).collect();
+        let ids = before.keys().chain(after.keys()).copied();
+        let (conflicts, restorable): (BTreeSet<i64>, BTreeSet<i64>) = ids
+            .filter(|id| before.get(id) != after.get(id))
+            .partition(|id| logged.clone().any(|(at, it)| *at > until && it == id));
+
+        // A row that was written after the end of the archive is only protected by the guard of its statement.
+        let mut rows = table.rows_at(Ts::MAX).unwrap_or(archived);
+        let mut expected = rows.clone();
+        for id in restorable
+            .iter()
+            .filter(|id| rows.get(*id) == after.get(*id))
+        {
+            expected.remove(id);
+            expected.extend(before.get(id).map(|note| (*id, note.clone())));
+        }
+        for _run in 0..2 {
+            execute(undone.sql.as_deref().unwrap_or_default(), &mut rows);
+        }
+
+        let found = (&undone.transactions, &undone.conflicts, &rows);
+        let expected = (&transactions, &conflicts, &expected);
+        if found != expected {
+            let what = format!(
+                "the transactions, conflicts and rows of the undo from {since} to {until} are {found:?} instead of {expected:?}"
+            );
+            return Invariant::RightOrRefused.violated(what);
+        }
+        self.counts.borrow_mut().exact += 1;
+        Ok(match (undone.sql, undone.has_warned) {
+            (None, _) => Reply::Refused,
+            (_, true) => Reply::Warned,
+            (_, false) => Reply::Complete,
+        })
+    }
+
+    async fn undo_once(&self, period: [Ts; 2]) -> Result<Undone, Failure> {
+        let options = Options {
+            temp_dir: self.temp_dir(),
+            cache_bytes: 1 << 30,
+            access: Access::Scan,
+            index_dir: Some(self.folder("cache").join("indexes")),
+        };
+        let source = LogSource::at(self.timeline(self.shared()).await?, When::default());
+        let since = Since::At(Point::Tso(period[0]));
+        let catalog = Box::pin(Catalog::read(source.into(), since, &options)).await?;
+        let name: Name = "shop.orders".parse().unwrap();
+        let listing = changes::transactions(&catalog, &name, usize::MAX, &options);
+        let listing = Box::pin(listing).await?;
+
+        let (dir, mut conflicts) = (tempfile::tempdir().unwrap(), BTreeSet::new());
+        let request = Request {
+            names: vec![name],
+            selection: Selection::Period(period),
+            to: dir.path().join("undo.sql"),
+        };
+        let writing = undo::run(&catalog, &request, &options, |conflict| {
+            let id = conflict.row[0].1.as_deref().unwrap();
+            conflicts.insert(id.parse::<i64>().unwrap());
+            Ok(())
+        });
+        let is_inexact = match Box::pin(writing).await {
+            Ok(written) => written.doubt.is_some(),
+            Err(failure) if failure.code == Code::NoChangedRows => !listing.warnings.is_empty(),
+            Err(failure) => return Err(failure),
+        };
+        Ok(Undone {
+            end: catalog.period()[1],
+            transactions: listing.entries.iter().map(|it| it.committed).collect(),
+            conflicts,
+            sql: fs::read_to_string(&request.to).ok(),
+            has_warned: !(catalog.warnings().is_empty() && listing.warnings.is_empty()),
+            is_inexact,
+        })
+    }
+}
+
+/// Runs the statements on the table. Each has one number, the primary key, and its notes in quotes.
+fn execute(sql: &str, rows: &mut Rows) {
+    for line in sql.lines().filter(|line| line.contains("`shop`.`orders`")) {
+        let id: Option<i64> = line.split([' ', '(', ',']).find_map(|it| it.parse().ok());
+        let id = id.unwrap();
+        let notes: Vec<_> = line.split('\'').skip(1).step_by(2).collect();
+        let current = rows.get(&id).cloned();
+        let (guard, result) = match (&line[..6], &notes[..]) {
+            ("INSERT", [note]) => (None, Some(*note)),
+            ("UPDATE", [note, guard]) => (Some(*guard), Some(*note)),
+            ("DELETE", [guard]) => (Some(*guard), None),
+            _ => unreachable!("a statement without its guard: {line}"),
+        };
+        if current.as_deref() == guard {
+            rows.remove(&id);
+            rows.extend(result.map(|note| (id, note.to_owned())));
+        }
+    }
+}
