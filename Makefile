@@ -2,7 +2,7 @@
 include scripts/env.mk
 SHELL := bash
 
-.PHONY: setup build package test test-slow embedded libraries lint demo screenshot playground soak bench bench-cluster bench-scale bench-history bench-volume bench-br bench-standby bench-polling bench-empty-range sim fuzz interop interop-build chaos
+.PHONY: setup build package release release-check test test-slow embedded libraries lint demo screenshot playground soak bench bench-cluster bench-scale bench-history bench-volume bench-br bench-standby bench-polling bench-empty-range sim fuzz interop interop-build chaos
 
 setup:
 	@scripts/setup
@@ -18,6 +18,15 @@ build: setup
 package: setup
 	$(if $(PROGRAM),,cargo build --locked --release -p pitr-sidecar --bin tikv-pitr)
 	@scripts/package $(or $(PROGRAM),$(CARGO_TARGET_DIR)/release/tikv-pitr) $(or $(DIST),dist)
+
+# Everything that is published, from the last commit or from PROGRAM, for ARCHITECTURES (amd64, arm64 or both).
+release:
+	@PROGRAM='$(PROGRAM)' scripts/release/assemble $(or $(DIST),dist) $(or $(ARCHITECTURES),amd64)
+
+# Tests what `make release` wrote. TIKV_SERVER adds chaos (with FLAGS) and the upgrade from PITR_RELEASED; ONLY selects checks.
+release-check: build
+	scripts/interop build debian $(if $(TIKV_SERVER),pd minio client-go moto)
+	PITR_DIST=$(abspath $(or $(DIST),dist)) PITR_CHAOS_FLAGS='$(FLAGS)' PYTHONPATH=tests $(PITR_VENV)/bin/python -m shipped $(ONLY)
 
 # ONLY selects the tests whose names contain one of its words; JOBS fixes how many run at a time.
 TESTS = $(PITR_VENV)/bin/python scripts/tests
@@ -65,7 +74,7 @@ lint: setup
 	@$(PITR_VENV)/bin/pip install --quiet --disable-pip-version-check --only-binary :all: ruff==0.17.7 mypy==2.4.1
 	$(PITR_VENV)/bin/ruff check --no-cache
 	MYPYPATH=tests $(PITR_VENV)/bin/mypy --strict --follow-imports silent --cache-dir /dev/null --scripts-are-modules scripts/rocksdb scripts/tests tests/runner \
-	tests/chaos tests/interop/pd/against_large_tasks.py tests/interop/benchmarks/{bare_restore,cluster,cost,large_volume,overhead,scale,scale_cases,scale_cluster,scale_restore}.py \
+	tests/chaos tests/shipped tests/interop/pd/against_large_tasks.py tests/interop/benchmarks/{bare_restore,cluster,cost,large_volume,overhead,scale,scale_cases,scale_cluster,scale_restore}.py \
 	tests/interop/juicefs/{accidents,against_accidents,against_successive_undos,against_typed_paths,user}.py --untyped-calls-exclude harness --untyped-calls-exclude interop.launchers
 
 # `make demo PD=real` runs it on a real PD; `make demo SHOW=failover` promotes a standby instead of restoring.

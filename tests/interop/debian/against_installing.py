@@ -43,8 +43,11 @@ class Installing(FreshDebian):
         self.home = self.root / "root"
         (self.root / "etc" / "hostname").write_text("localhost\n")
         (self.root / "etc" / "hosts").write_text("127.0.0.1 localhost PD\n127.0.0.2 OTHER_PD\n")
-        environment = os.environ | {"PROGRAM": str(BUILT / "tikv-pitr"), "DIST": str(self.home / "dist")}
-        for command in commands("Installing"):
+        self.provide_packages(self.home / "dist")
+
+    def provide_packages(self, dist: pathlib.Path) -> None:
+        environment = os.environ | {"PROGRAM": str(BUILT / "tikv-pitr"), "DIST": str(dist)}
+        for command in commands("Build the packages yourself"):
             run("bash", "-c", command, cwd=ROOT, env=environment)
 
     def test_the_page_from_the_first_command_to_the_last(self) -> None:
@@ -134,17 +137,14 @@ class Installing(FreshDebian):
         self.assertEqual(self.traces(), ["/etc/tikv-pitr", "/var/lib/tikv-pitr"])
 
     def run_in_a_container(self) -> None:
-        """The steps of the container file, in this system instead of its image; then what a pod runs."""
-        file = re.search(r"-f (\S+)", commands("A container")[0])[1]
-        steps = dict(re.findall(r"^([A-Z]+) (.*)", (ROOT / file).read_text().replace("\\\n", ""), re.M))
-        source, target, command = re.match(r"--mount=type=bind,source=(\S+),target=(\S+) +(.*)", steps["RUN"]).groups()
-        self.contain(0, f"--bind-ro={self.home / source}:{target}", "sh", "-c", command)
+        """What a pod runs. This system with the package stands in for the image, which only a release builds."""
+        self.contain(0, "sh", "-c", "dpkg --install /root/dist/tikv-pitr_*.deb")
 
         manifest = (ROOT / "packaging" / "kubernetes.yaml").read_text()
         configuration = re.search(r"^  tikv-pitr.toml: \|\n((?:    .*\n)+)", manifest, re.M)[1]
         (self.root / CONFIGURATION[1:]).write_text(textwrap.dedent(configuration))
         script = " ".join(re.search(r"^ +- >-\n(.*?)\n +env:", manifest, re.M | re.S)[1].split())
-        pod = ("--read-only", f"--tmpfs={steps['VOLUME']}:mode=1777", f"--user={steps['USER']}", "--setenv=POD_NAME=tikv-0")
+        pod = ("--read-only", "--tmpfs=/tmp:mode=1777", "--user=tikv-pitr", "--setenv=POD_NAME=tikv-0")
         # There is no PD to be found: it says so and waits.
         said = self.contain(0, *pod, "timeout", "--preserve-status", "12", "sh", "-c", script)
         self.assertIn("admin HTTP is up addr=0.0.0.0:20190", said)

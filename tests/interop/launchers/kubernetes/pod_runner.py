@@ -24,7 +24,7 @@ For tests, besides the API of Kubernetes:
 `cluster.api` speaks to the API server from Python (tests/interop/launchers/kubernetes/kubernetes_client.py).
 
 **Images.** The name of an image, without registry and tag, selects an `Image`: a folder of programs that comes first in PATH, an entry
-point and a default command. `tikv-pitr` is what was built (TARGET), with the entry point of packaging/Containerfile; `tools` has the
+point and a default command. `tikv-pitr` is what was built (TARGET), with the entry point of scripts/release/image; `tools` has the
 programs of this machine only, like `sh` and `sleep`. Pass `images={…}` for more. An unknown image stays in `ErrImagePull`.
 
 **Files.** Each container has its own mount and process namespaces, in which volumes lie where `mountPath` says, so neither arguments nor
