@@ -1,5 +1,6 @@
 # Prometheus alerting rules. Scrape the status-addr of every `serve` process, with one job per cluster whose name contains
-# `tikv-pitr`. docs/alerts.md has a runbook for each alert, and explains how to point the runbook links to your own copy.
+# `tikv-pitr`, or as docs/guides/tiup.md describes. docs/alerts.md has a runbook for each alert, and explains how to point the
+# runbook links to your own copy.
 groups:
   - name: tikv-pitr
     rules:
@@ -32,7 +33,8 @@ groups:
             lost. Run `tikv-pitr status -u PD:2379` to see what blocks the checkpoint.
           runbook_url: docs/alerts.md#tikvpitrlag
       - alert: TikvPitrPaused
-        expr: max by (job, task) (tikv_log_backup_task_status) == 1
+        # TiKV has the same metric, in TiUP's job `tikv`. Here and in the next rule, it counts only if no other job reports the task.
+        expr: max by (job, task) (tikv_log_backup_task_status{job!="tikv"} or on (task) tikv_log_backup_task_status) == 1
         for: 10m
         labels: {severity: warning}
         annotations:
@@ -41,7 +43,7 @@ groups:
             who paused it and why, then `tikv-pitr log resume -u PD:2379 --task-name {{ $labels.task }}`.
           runbook_url: docs/alerts.md#tikvpitrpaused
       - alert: TikvPitrFails
-        expr: max by (job, task) (tikv_log_backup_task_status) == 2
+        expr: max by (job, task) (tikv_log_backup_task_status{job!="tikv"} or on (task) tikv_log_backup_task_status) == 2
         for: 5m
         labels: {severity: critical}
         annotations:
@@ -305,7 +307,8 @@ groups:
             captures its changes, which increases the lag.
           runbook_url: docs/alerts.md#tikvpitrstorealone
       - alert: TikvPitrSidecarGone
-        expr: up{job=~".*tikv-pitr.*"} == 0
+        # TiUP puts all additional targets into the job `overwritten-cluster`.
+        expr: up{job=~".*tikv-pitr.*"} == 0 or up{job="overwritten-cluster",instance=~".*:20190"} == 0
         for: 5m
         labels: {severity: warning}
         annotations:

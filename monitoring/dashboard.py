@@ -1,8 +1,11 @@
 """The Grafana dashboard: the layout of the panels in `panels.py`.
 
-It has Grafana's classic model, which every version from 8 on imports. The data source is chosen on the dashboard."""
+It has Grafana's classic model, which every version from 8 on imports; `for_grafana_7` converts it for the Grafana of TiUP. The data source is
+chosen on the dashboard."""
 
-from panels import FIRST_SCREEN, GREEN, ROWS, Chart, Stat
+import copy
+
+from panels import FIRST_SCREEN, GREEN, NEUTRAL, ROWS, Chart, Stat
 
 DATASOURCE = {"type": "prometheus", "uid": "${datasource}"}
 WIDTH = 24
@@ -100,8 +103,31 @@ def dashboard():
         "templating": {"list": [
             variable("datasource", "Data source", type="datasource", query="prometheus", refresh=1, regex="", options=[],
                      includeAll=False, multi=False),
-            choice("job", "Cluster (job)", "label_values(tikv_log_backup_enabled, job)"),
+            # Not a metric that TiKV has too: its job would be selected, and its series mixed with ours.
+            choice("job", "Cluster (job)", "label_values(tikv_pitr_tasks, job)"),
             choice("instance", "Process", 'label_values(tikv_log_backup_enabled{job=~"$job"}, instance)'),
         ]},
         "panels": panels,
     }
+
+
+def for_grafana_7(current: dict) -> dict:
+    """Grafana 7.5 names a data source by a string, and has an older form of value mappings, which has no colors."""
+    old = copy.deepcopy(current) | {"schemaVersion": 27}
+    panels = [part for top in old["panels"] for part in (top, *top.get("panels", ())) if part["type"] != "row"]
+    for user in (*panels, *old["templating"]["list"]):
+        if "datasource" in user:
+            user["datasource"] = DATASOURCE["uid"]
+    for each in panels:
+        for target in each["targets"]:
+            del target["datasource"]
+        defaults = each["fieldConfig"]["defaults"]
+        steps = [(step["value"], step["color"]) for step in defaults["thresholds"]["steps"]]
+        if defaults.get("mappings"):
+            texts = sorted((int(value), shown["text"], shown["color"]) for value, shown in defaults["mappings"][0]["options"].items())
+            defaults["mappings"] = [{"id": at, "type": 1, "value": str(value), "text": text} for at, (value, text, _) in enumerate(texts)]
+            # Special values are lower than all ordinary ones, so thresholds can color them.
+            special = [(value if at else None, color) for at, (value, _, color) in enumerate(texts)]
+            steps = [*special, (texts[-1][0] + 1, steps[0][1]), *steps[1:]]
+        defaults["thresholds"]["steps"] = [{"value": value, "color": "blue" if color == NEUTRAL else color} for value, color in steps]
+    return old

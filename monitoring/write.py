@@ -1,15 +1,16 @@
 #!/usr/bin/env python3
-"""Writes docs/metrics.md from the table of metrics, and dashboard.json from the panels."""
+"""Writes docs/metrics.md from the table of metrics, and the dashboards from the panels."""
 
 import json
 import pathlib
 
-from dashboard import dashboard
+from dashboard import dashboard, for_grafana_7
 from metrics import SECTIONS
 
 HERE = pathlib.Path(__file__).resolve().parent
 PAGE = HERE.parent / "docs" / "metrics.md"
 DASHBOARD = HERE / "dashboard.json"
+GRAFANA_7_DASHBOARD = HERE / "dashboard-grafana7.json"
 
 HEAD = """\
 # Metrics
@@ -40,7 +41,11 @@ def page():
 
 def written():
     """Every file with its text."""
-    return {PAGE: page(), DASHBOARD: json.dumps(dashboard(), indent=1, ensure_ascii=False) + "\n"}
+    return {
+        PAGE: page(),
+        DASHBOARD: json.dumps(dashboard(), indent=1, ensure_ascii=False) + "\n",
+        GRAFANA_7_DASHBOARD: json.dumps(for_grafana_7(dashboard()), ensure_ascii=False) + "\n",
+    }
 
 
 if __name__ == "__main__":

@@ -1,6 +1,7 @@
 """The table of metrics has every metric of the sources, with its labels, and no other; what comes from it is written anew; each
 alert has its section. Read from the sources: what a running sidecar says is compared by tests/interop/prometheus/against_prometheus.py."""
 
+import json
 import pathlib
 import re
 import sys
@@ -62,6 +63,15 @@ class Metrics(unittest.TestCase):
         self.assertTrue(all(panel["fieldConfig"]["defaults"]["unit"] for panel in first))
         text = write.written()[write.DASHBOARD]
         self.assertEqual(set(re.findall(r'"uid": "([^"]*)"', text)), {"${datasource}", "tikv-pitr"})
+
+    def test_the_dashboard_for_grafana_7_has_the_same_queries_and_colors_in_the_older_model(self) -> None:
+        current, old = (write.written()[path] for path in (write.DASHBOARD, write.GRAFANA_7_DASHBOARD))
+        queries = re.compile(r'"expr": "(?:[^"\\]|\\.)*"')
+        self.assertEqual(queries.findall(old), queries.findall(current))
+        self.assertEqual(set(re.findall(r'"datasource": ([^,]*)', old)), {'"${datasource}"'})
+        protected = json.loads(old)["panels"][0]["fieldConfig"]["defaults"]
+        self.assertEqual([(each["value"], each["text"]) for each in protected["mappings"]], [("-1", "no process responds"), ("0", "no"), ("1", "yes")])
+        self.assertEqual([(each["value"], each["color"]) for each in protected["thresholds"]["steps"][:3]], [(None, "red"), (0, "red"), (1, "green")])
 
 
 if __name__ == "__main__":

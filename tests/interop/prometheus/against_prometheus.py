@@ -181,6 +181,21 @@ class Rules(Workshop):
         written = re.findall(r"- alert: (\w+).*?severity: (\w+)", RULES.read_text(), re.S)
         self.assertEqual(list(CASES), written)
 
+    def test_with_the_job_names_of_tiup_each_fault_raises_one_alert(self) -> None:
+        ours, tikv = (f'tikv_log_backup_task_status{{job="{job}",task="t"}}' for job in ("overwritten-cluster", "tikv"))
+        tests = [
+            case("TikvPitrSidecarGone", "warning", {'up{job="overwritten-cluster",instance="a:20190"}': "0"}, True),
+            case("TikvPitrSidecarGone", "warning", {'up{job="overwritten-cluster",instance="pushgateway:9091"}': "0"}, False),
+            case("TikvPitrPaused", "warning", {ours: "1", tikv: "1"}, True),
+            case("TikvPitrFails", "critical", {ours: "2", tikv: "2"}, True),
+            case("TikvPitrFails", "critical", {tikv: "2"}, True),
+        ]
+        file = self.place.path("cases.yml")
+        file.write_text(json.dumps({"rule_files": [str(RULES)], "evaluation_interval": "5m", "tests": tests}))
+        self.place.run(self.prometheus.with_name("promtool"), "test", "rules", file)
+        # TiUP replaces these with the name of its cluster.
+        self.assertNotRegex(RULES.read_text(), r"env: |cluster: \S*,")
+
 
 class Dashboard(unittest.TestCase):
     peer = "prometheus"
