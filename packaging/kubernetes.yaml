@@ -60,7 +60,7 @@ spec:
       labels:
         app: tikv
     spec:
-      # Time for the last flush.
+      # Time for TiKV to stop.
       terminationGracePeriodSeconds: 120
       securityContext:
         runAsNonRoot: true
@@ -99,10 +99,17 @@ spec:
         - name: tikv-pitr
           image: tikv-pitr
           command: [sh, -c]
+          # A container that exits makes the pod unready, which stops an upgrade of TiKV. So the shell restarts the sidecar,
+          # there are no probes, and the last flush gets 20 seconds.
           args:
             - >-
-              sed "s/POD/$POD_NAME/" /etc/tikv-pitr/tikv-pitr.toml >/tmp/tikv-pitr.toml &&
-              exec tikv-pitr serve --config /tmp/tikv-pitr.toml
+              stop() { kill "$child"; (sleep 20; kill -9 "$child") & wait "$child"; exit 0; };
+              trap stop TERM;
+              sed "s/POD/$POD_NAME/" /etc/tikv-pitr/tikv-pitr.toml >/tmp/tikv-pitr.toml;
+              while true; do
+              tikv-pitr serve --config /tmp/tikv-pitr.toml & child=$!; wait "$child";
+              sleep 10 & child=$!; wait "$child";
+              done
           env:
             - name: POD_NAME
               valueFrom:
@@ -118,20 +125,6 @@ spec:
               containerPort: 20190
             - name: pitr-log
               containerPort: 20191
-          readinessProbe:
-            httpGet:
-              path: /readyz
-              port: pitr-status
-            periodSeconds: 10
-            timeoutSeconds: 5
-          # Any response counts: a restart fixes a hung process, but not an unavailable storage or PD.
-          livenessProbe:
-            httpGet:
-              path: /config
-              port: pitr-status
-            periodSeconds: 30
-            timeoutSeconds: 10
-            failureThreshold: 5
           resources:
             requests:
               cpu: 500m
