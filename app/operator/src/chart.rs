@@ -80,6 +80,10 @@ pub fn files() -> Result<BTreeMap<&'static str, String>, ChartError> {
             "templates/definitions.yaml",
             only_if("definitions", &template(&definitions)?),
         ),
+        // Outside of `templates`, because both contain `{{ … }}` for Prometheus and Grafana.
+        ("files/alerts.yml", ALERTS.to_owned()),
+        ("files/dashboard.json", DASHBOARD.to_owned()),
+        ("templates/monitoring.yaml", MONITORING.to_owned()),
         ("templates/operator.yaml", template(&settings.operator())?),
         (
             "templates/volumes.yaml",
@@ -107,6 +111,10 @@ fn only_if(value: &str, text: &str) -> String {
     format!("{{{{- if .Values.{value} }}}}\n{text}{{{{- end }}}}\n")
 }
 
+const ALERTS: &str = include_str!("../../../monitoring/alerts.yml");
+const DASHBOARD: &str = include_str!("../../../monitoring/dashboard.json");
+const MONITORING: &str = include_str!("chart_monitoring.yaml");
+
 const CHART: &str = "\
 apiVersion: v2
 name: tikv-pitr
@@ -131,6 +139,17 @@ serviceAccountAnnotations: {}
 resources: RESOURCES
 nodeSelector: {}
 tolerations: []
+# For the Prometheus Operator: scrape the operator and the pods that it creates.
+podMonitor: false
+# The tlsConfig with which Prometheus scrapes the pods of clusters that have a tlsSecret.
+podMonitorTls: {}
+# The alerting rules. They cover all namespaces, so enable this for one release only.
+prometheusRule: false
+# Labels by which your Prometheus selects PodMonitors and PrometheusRules.
+monitoringLabels: {}
+# A ConfigMap with the dashboard, and the labels by which the sidecar of Grafana finds it.
+dashboard: false
+dashboardLabels: {grafana_dashboard: \"1\"}
 ";
 
 #[cfg(test)]
