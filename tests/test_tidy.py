@@ -11,6 +11,11 @@ PANICS = re.compile(r"\.unwrap\(\)|\bpanic!\(|\btodo!\(|\bunimplemented!\(")
 # The fuzz targets are tests by what they do.
 TEST_FOLDERS = {"tests", "fuzz"}
 VAGUE = {"utils.rs", "util.rs", "common.rs", "helpers.rs", "misc.rs"}
+COMMIT = re.compile(r"\b(?=\d*[a-f])(?=[a-f]*\d)[0-9a-f]{7,40}\b")
+# Two releases print each of these.
+AMBIGUOUS_VERSION = re.compile(r"(?<![\d.])0\.[12]\.0\b(?!\.\d)")
+# The TiDB that the tests build belongs to no release.
+FOREIGN_COMMITS = {"25fa27a6"}
 # The path of a Rust module in its crate; empty for the root.
 Module = tuple[str, ...]
 
@@ -103,6 +108,21 @@ class Tidy(unittest.TestCase):
         }
         self.assertGreater(len(named), 40)
         self.assertEqual(sorted(named - written), [])
+
+    def test_pages_for_users_call_releases_by_their_names(self) -> None:
+        pages = {path: path.read_text() for path in [*ROOT.glob("*.md"), *(ROOT / "docs").rglob("*.md")]}
+        changelog = ROOT / "CHANGELOG.md"
+        table = re.findall(r"^## Release names\n.*?(?=^## )", pages[changelog], re.M | re.S)[0]
+        names = re.findall(r"^\| (\d\S*) \|", table, re.M)
+        self.assertEqual(names, re.findall(r"^## (\d[\w.]*)", pages[changelog], re.M), "the table must name each release once")
+        pages[changelog] = pages[changelog].replace(table, "")
+        found = [
+            f"{path.relative_to(ROOT)}: {word}"
+            for path, text in pages.items()
+            for word in COMMIT.findall(text) + AMBIGUOUS_VERSION.findall(text)
+            if word not in FOREIGN_COMMITS
+        ]
+        self.assertEqual(found, [])
 
     def test_no_module_is_named_after_nothing(self):
         self.assertEqual([str(s.path) for s in sources() if s.path.name in VAGUE], [])
