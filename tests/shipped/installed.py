@@ -31,7 +31,7 @@ class Packages(InFolder):
         root.mkdir()
         run("tar", "-xf", program("debian"), "-C", root)
         # Its scripts need a system, and the database of a Debian knows none of the dependencies.
-        rpm = tools("packaging") / "bin/rpm", "--root", root, "--dbpath", "/var/lib/rpm", "--nodeps"
+        rpm = tools("packaging") / "bin/rpm", "--root", root, "--dbpath", "/var/lib/rpm", "--define", "_tmppath /var/tmp", "--nodeps"
         run(*rpm, "--install", released(RPM))
         run(*rpm, "--verify", "tikv-pitr")
         requires = run(*rpm[:-1], "--query", "--requires", "tikv-pitr")
@@ -63,6 +63,7 @@ class Packages(InFolder):
         shell = User(self.folder / "pod", "/bin/env", root)
         printed = shell.run(shell.program, "-i", *configuration["Env"], "sh", "-c", "printf %s version | sed '' >word && exec tikv-pitr $(cat word)")
         self.assertIn("commit:", printed)
+        self.assertRegex(shell.run(shell.program, "cat", "/proc/self/status"), r"(?s)\nUid:\t[1-9].*\nCapEff:\t0+\n")
 
     def test_oldest_glibc(self) -> None:
         """A file system with the libraries of CentOS 7."""
