@@ -6,6 +6,9 @@ Summary: Point-in-time recovery for TiKV
 License: Apache-2.0
 Requires: ca-certificates
 Requires(pre): /usr/sbin/useradd
+# rpmbuild makes the package require the owners of its files.
+Provides: group(tikv-pitr)
+Provides: user(tikv-pitr)
 
 # The files stay as they are in the other packages.
 %global __os_install_post %{nil}
@@ -34,8 +37,8 @@ sed -i 's|=/usr/local/bin/|=/usr/bin/|' usr/lib/systemd/system/tikv-pitr.service
 getent passwd tikv-pitr >/dev/null ||
   useradd --system --user-group --home-dir /var/lib/tikv-pitr --no-create-home --shell /sbin/nologin --comment 'TiKV log' tikv-pitr
 
-# The service is not enabled, because its configuration has to be written first.
 %post
+# The service is not enabled, because its configuration has to be written first.
 if [ -d /run/systemd/system ]; then
   systemctl daemon-reload || :
   if [ "$1" -gt 1 ]; then systemctl try-restart tikv-pitr.service || :; fi
@@ -44,8 +47,8 @@ fi
 %preun
 if [ "$1" = 0 ] && [ -d /run/systemd/system ]; then systemctl disable --now tikv-pitr.service || :; fi
 
-# Archives in /var/lib/tikv-pitr are not removed, nor is the account that owns them.
 %postun
+# Archives in /var/lib/tikv-pitr are not removed, nor is the account that owns them.
 if [ "$1" = 0 ]; then
   rm -rf /var/lib/tikv-pitr/.cache
   rmdir /var/lib/tikv-pitr 2>/dev/null || :

@@ -88,6 +88,13 @@ class Files(InFolder):
             self.assertNotRegex(headers, "RPATH|RUNPATH")
             self.assertEqual(re.findall(rb"[\w./-]{0,40}(?:/tikv-pitr/release|/\.cargo)/[\w./-]*", program.read_bytes())[:5], [], archive.name)
 
+    def test_the_rpm_requires_only_what_rhel_7_has(self) -> None:
+        query = tools("packaging") / "bin/rpm", "--dbpath", self.folder, "--query", "--package", released(RPM)
+        requires, provides = (set(run(*query, option).splitlines()) for option in ("--requires", "--provides"))
+        known = rf"/bin/sh|/usr/sbin/useradd|ca-certificates|rtld|rpmlib\((CompressedFileNames|FileDigests|PayloadFilesHavePrefix)\)|{GLIBC_LIBRARY}"
+        self.assertIn("libc.so.6()(64bit)", requires)
+        self.assertEqual([name for name in requires - provides if not re.match(known, name)], [])
+
     def test_the_sbom_lists_what_is_shipped_and_no_tool_of_the_tests(self) -> None:
         names = {component["name"] for component in json.loads(released("*-x86_64.cdx.json").read_text())["components"]}
         self.assertLessEqual({"pitr-sidecar", "librocksdb-sys", "rustls", "libc6", "busybox-static"}, names)

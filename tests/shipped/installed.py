@@ -34,9 +34,6 @@ class Packages(InFolder):
         rpm = tools("packaging") / "bin/rpm", "--root", root, "--dbpath", "/var/lib/rpm", "--define", "_tmppath /var/tmp", "--nodeps"
         run(*rpm, "--install", released(RPM))
         run(*rpm, "--verify", "tikv-pitr")
-        requires = run(*rpm[:-1], "--query", "--requires", "tikv-pitr")
-        self.assertIn("libc.so.6", requires)
-        self.assertNotIn("Zstd", requires)
         self.assertEqual(run("chroot", root, "stat", "--format=%U:%G %a", "/etc/tikv-pitr"), "root:tikv-pitr 750\n")
         self.assertEqual(stat.S_IMODE((root / "etc/tikv-pitr/credentials.env").stat().st_mode), 0o600)
         self.assertIn("ExecStart=/usr/bin/tikv-pitr ", (root / "usr/lib/systemd/system/tikv-pitr.service").read_text())
