@@ -138,8 +138,8 @@ bench-polling: build
 	scripts/interop build pd
 	PYTHONPATH=tests $(PITR_VENV)/bin/python -m interop.benchmarks.polled_volume $(FLAGS)
 
-# `br restore point` and ours on the same log of a TiDB, on the tikv-server in TIKV_SERVER. BENCH=table_export compares `tables export`
-# with BR and Dumpling instead; FLAGS=--help lists the options.
+# Compares `restore point` with that of BR on the same log of a TiDB, on the tikv-server in TIKV_SERVER. BENCH=table_export instead compares
+# the release build's `tables export` with `br restore point` of that table and Dumpling; FLAGS=--help then lists the options.
 bench-br: build
 	scripts/interop build pd br tidb dumpling pdfront
 	$(if $(filter table_export,$(BENCH)),cargo build --locked --release -p pitr-sidecar --bin tikv-pitr)

@@ -34,6 +34,8 @@ ENCRYPTION = GUIDES / "encryption.md"
 STANDBY = GUIDES / "standby.md"
 # It needs grpcurl and ldb, so tests/interop/clients/against_restore_tools.py runs it.
 RESTORE_WORKERS = GUIDES / "restore-workers.md"
+# They need an archive of TiDB, so test_table_guides.py runs them.
+DROPPED_TABLE, WRONG_UPDATE = GUIDES / "dropped-table.md", GUIDES / "wrong-update.md"
 
 
 def blocks(page: pathlib.Path) -> list[list[str]]:
@@ -267,7 +269,7 @@ class Guides(ManualTest):
 class Pages(unittest.TestCase):
     def test_every_guide_with_commands_is_run(self) -> None:
         with_commands = {page for page in [ROOT / "README.md", *GUIDES.glob("*.md")] if own_commands(page)}
-        self.assertEqual(with_commands, {*RECOVERY, *OPERATION, ENCRYPTION, STANDBY, RESTORE_WORKERS})
+        self.assertEqual(with_commands, {*RECOVERY, *OPERATION, ENCRYPTION, STANDBY, RESTORE_WORKERS, DROPPED_TABLE, WRONG_UPDATE})
 
     def test_the_clusters_are_protected_with_the_command_of_the_readme(self) -> None:
         self.assertIn(PROTECT, own_commands(ROOT / "README.md"))

@@ -14,8 +14,6 @@ VAGUE = {"utils.rs", "util.rs", "common.rs", "helpers.rs", "misc.rs"}
 COMMIT = re.compile(r"\b(?=\d*[a-f])(?=[a-f]*\d)[0-9a-f]{7,40}\b")
 # Two releases print each of these.
 AMBIGUOUS_VERSION = re.compile(r"(?<![\d.])0\.[12]\.0\b(?!\.\d)")
-# The TiDB that the tests build belongs to no release.
-FOREIGN_COMMITS = {"25fa27a6"}
 # The path of a Rust module in its crate; empty for the root.
 Module = tuple[str, ...]
 
@@ -120,7 +118,6 @@ class Tidy(unittest.TestCase):
             f"{path.relative_to(ROOT)}: {word}"
             for path, text in pages.items()
             for word in COMMIT.findall(text) + AMBIGUOUS_VERSION.findall(text)
-            if word not in FOREIGN_COMMITS
         ]
         self.assertEqual(found, [])
 

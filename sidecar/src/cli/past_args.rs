@@ -25,6 +25,7 @@ pub(super) struct PastArgs {
     #[command(flatten)]
     pub storage: StorageArgs,
     /// Start from the snapshot at this URL. Default: the newest snapshot in the archive at or before the point in time.
+    /// The `tables` commands also accept a backup of `br backup full`, or a folder with several.
     #[arg(
         long = "snapshot",
         alias = "base",
