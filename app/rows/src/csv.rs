@@ -5,7 +5,7 @@ use crate::value::{Value, write_quoted};
 /// What Dumpling writes after each line.
 pub const LINE_END: &[u8] = b"\r\n";
 
-/// Appends a value as a field. The caller writes the commas. Unlike in Dumpling, a very large or very small `FLOAT` has all its digits.
+/// Appends a value as a field. The caller writes the commas. Floats have the digits of [`write_literal`](crate::sql::write_literal).
 pub fn write_field(value: &Value<'_>, out: &mut Vec<u8>) {
     if value.is_null() {
         out.extend_from_slice(b"\\N");

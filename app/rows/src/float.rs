@@ -136,6 +136,19 @@ pub(crate) fn write_element(value: f32, out: &mut Vec<u8>) {
     Digits::of_float(value).write_fixed(out);
 }
 
+/// Like [`write_element`], but with more digits where TiDB would refuse those or read another value: it reads a double, checks its range,
+/// and narrows it.
+pub(crate) fn write_exact_element(value: f32, out: &mut Vec<u8>) {
+    let start = out.len();
+    write_element(value, out);
+    let text = str::from_utf8(&out[start..]).unwrap_or_default();
+    let is_same = |read: f64| read.abs() <= f64::from(f32::MAX) && read as f32 == value;
+    if !text.parse::<f64>().is_ok_and(is_same) {
+        out.truncate(start);
+        Digits::of_double(f64::from(value)).write_scientific(out);
+    }
+}
+
 /// A double in JSON never looks like an integer.
 pub(crate) fn write_json(value: f64, out: &mut Vec<u8>) {
     write_double(value, out);

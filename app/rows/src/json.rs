@@ -153,8 +153,8 @@ impl<'o> Walk<'o> {
             }
             DATE | DATETIME | TIMESTAMP => {
                 let bits = u64::from_le_bytes(take(&mut rest)?);
-                let time = DateTime::of_json(bits, (kind != DATE).then_some(MAX_DIGITS));
-                let time = time.ok_or(Fault::Malformed)?;
+                let digits = (kind != DATE).then_some(MAX_DIGITS);
+                let time = DateTime::of_json(bits, digits).ok_or(Fault::Malformed)?;
                 self.print_as_string(|out| time.write_text(out));
             }
             TIME => {
@@ -176,8 +176,9 @@ impl<'o> Walk<'o> {
     }
 
     fn literal(&mut self, code: u8) -> Result<(), Fault> {
-        let text = ["null", "true", "false"].get(usize::from(code));
-        let text = text.ok_or(Fault::Unknown("JSON literal", code))?;
+        let text = ["null", "true", "false"]
+            .get(usize::from(code))
+            .ok_or(Fault::Unknown("JSON literal", code))?;
         self.print(|out| out.extend_from_slice(text.as_bytes()));
         Ok(())
     }

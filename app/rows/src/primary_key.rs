@@ -163,17 +163,18 @@ impl Part {
                 .map(|bits| bits.to_be_bytes().to_vec()),
             _ => Some(text.as_bytes().to_vec()),
         };
-        let value = bytes.and_then(|bytes| cast(column, kind, &bytes, Excess::Refuse));
-        let value = value.ok_or_else(|| {
-            let name = column.name.as_str();
-            let advice = match kind {
-                Kind::Binary | Kind::Bit(_) => "as 0x and two hexadecimal digits for each byte",
-                _ => "as SELECT shows it",
-            };
-            Error::InvalidInput(format!(
-                "{text:?} is not a value of column {name:?}: write it {advice}"
-            ))
-        })?;
+        let value = bytes
+            .and_then(|bytes| cast(column, kind, &bytes, Excess::Refuse))
+            .ok_or_else(|| {
+                let name = column.name.as_str();
+                let advice = match kind {
+                    Kind::Binary | Kind::Bit(_) => "as 0x and two hexadecimal digits for each byte",
+                    _ => "as SELECT shows it",
+                };
+                Error::InvalidInput(format!(
+                    "{text:?} is not a value of column {name:?}: write it {advice}"
+                ))
+            })?;
         Ok(Self {
             position,
             column: column.clone(),

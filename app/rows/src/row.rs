@@ -380,8 +380,9 @@ impl<'a> Fields<'a> {
     fn get(&self, id: i64, position: usize) -> Option<Option<&'a [u8]>> {
         let id = u32::try_from(id).ok()?;
         // Most rows store all columns in their order, or all but the first, which is the handle.
-        let likely = [position.wrapping_sub(1), position];
-        let likely = likely.into_iter().find(|at| self.ids.get(*at) == Some(id));
+        let likely = [position.wrapping_sub(1), position]
+            .into_iter()
+            .find(|at| self.ids.get(*at) == Some(id));
         let Some(at) = likely.or_else(|| self.ids.find(id)) else {
             return self.null_ids.find(id).map(|_| None);
         };

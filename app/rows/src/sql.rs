@@ -25,8 +25,8 @@ pub fn qualified(database: &str, table: &str) -> String {
 
 /// Appends a value as Dumpling writes it in an `INSERT`. It needs [`SESSION`].
 ///
-/// There are two differences, where Dumpling loses data: a very large or very small `FLOAT` has all its digits, and text that is not
-/// UTF-8 is written in hexadecimal.
+/// There are two differences, where Dumpling loses data: a `FLOAT` or an element of a `VECTOR` has as many digits as TiDB needs to read
+/// it back, and text that is not UTF-8 is written in hexadecimal.
 pub fn write_literal(value: &Value<'_>, out: &mut Vec<u8>) {
     if value.is_null() {
         return out.extend_from_slice(b"NULL");

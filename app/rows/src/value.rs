@@ -68,13 +68,13 @@ impl<'a> Vector<'a> {
         self.0.as_chunks().0.iter().copied().map(f32::from_le_bytes)
     }
 
-    fn write_text(&self, out: &mut Vec<u8>) {
+    fn write(&self, write_element: fn(f32, &mut Vec<u8>), out: &mut Vec<u8>) {
         out.push(b'[');
         for (at, element) in self.elements().enumerate() {
             if at > 0 {
                 out.push(b',');
             }
-            float::write_element(element, out);
+            write_element(element, out);
         }
         out.push(b']');
     }
@@ -138,7 +138,7 @@ impl Value<'_> {
                 out.extend_from_slice(&bits.to_be_bytes()[unused..]);
             }
             Self::Json(json) => json.write_text(out),
-            Self::Vector(vector) => vector.write_text(out),
+            Self::Vector(vector) => vector.write(float::write_element, out),
         }
     }
 
@@ -156,7 +156,12 @@ impl Value<'_> {
             Self::Null | Self::Int(_) | Self::Uint(_) | Self::Double(_) | Self::Decimal(_) => {
                 self.write_text(out)
             }
-            Self::Year(_) | Self::DateTime(_) | Self::Time(_) | Self::Vector(_) => {
+            Self::Vector(vector) => {
+                out.push(quote);
+                vector.write(float::write_exact_element, out);
+                out.push(quote);
+            }
+            Self::Year(_) | Self::DateTime(_) | Self::Time(_) => {
                 out.push(quote);
                 self.write_text(out);
                 out.push(quote);

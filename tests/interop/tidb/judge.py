@@ -38,6 +38,8 @@ def comparable(column: Column, value: bytes | None) -> object:
     if value is not None and column.type in ("float", "double"):
         # No literal makes TiDB store a negative zero again.
         return struct.pack(column.type[0], float(value) + 0.0)
+    if value is not None and column.type == "vector":
+        return tuple(struct.pack("f", float(element)) for element in value.strip(b"[]").split(b",") if element)
     return value
 
 

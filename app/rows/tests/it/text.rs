@@ -87,6 +87,19 @@ fn floats_have_an_exponent_only_when_very_large_or_small() {
 }
 
 #[test]
+fn an_element_of_a_vector_has_more_digits_only_if_tidb_refuses_its_own_text() {
+    let value = field(column(225, -1, 0), &bytes("02000000 cdcccc3d ffff7fff")).unwrap();
+    let exact = "[0.1,-3.4028234663852886e38]";
+    assert_eq!(
+        shown(&value),
+        "[0.1,-340282350000000000000000000000000000000]"
+    );
+    assert_eq!(written(sql::write_literal, &value), format!("'{exact}'"));
+    assert_eq!(sql::portable_literal(&value), format!("'{exact}'"));
+    assert_eq!(written(csv::write_field, &value), format!("\"{exact}\""));
+}
+
+#[test]
 fn json_is_printed_as_tidb_prints_it() {
     let object = "01 02000000 3a000000 1e000000 0100 1f000000 0100 0401000000 0320000000 61 22 \
         02000000 1a000000 0400000000 0b12000000 000000000000f03f";

@@ -156,14 +156,6 @@ fn literal(value: &Value<'_>) -> String {
         // TiDB reads a DOUBLE. The shortest text of a FLOAT is another DOUBLE, which may even be out of range.
         Value::Float(number) => format!("{:e}", f64::from(*number)),
         Value::Double(number) => format!("{number:e}"),
-        Value::Vector(_) => {
-            let text = value.text().unwrap_or_default();
-            let text = String::from_utf8_lossy(&text);
-            let elements = text.split(['[', ',', ']']);
-            let elements = elements.filter_map(|element| element.trim().parse::<f32>().ok());
-            let elements: Vec<_> = elements.map(|it| literal(&Value::Float(it))).collect();
-            format!("'[{}]'", elements.join(","))
-        }
         // The invalid value of an ENUM has the same text as a member ''.
         Value::Enum(number, _) | Value::Bit(number, _) => number.to_string(),
         _ => portable_literal(value),

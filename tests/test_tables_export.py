@@ -1,0 +1,56 @@
+"""`tables export` on a recorded archive of a real TiDB: values that need care, and damaged objects."""
+
+import pathlib
+import subprocess
+import tarfile
+import tempfile
+import unittest
+
+from harness.workplace import ROOT, TARGET
+
+DAMAGED_ARCHIVE = 20
+
+
+class Export(unittest.TestCase):
+    def setUp(self) -> None:
+        folder = tempfile.TemporaryDirectory(prefix="tikv-pitr-export-")
+        self.addCleanup(folder.cleanup)
+        self.folder = pathlib.Path(folder.name)
+        with tarfile.open(ROOT / "tests/golden/tidb/sidecar.tar.xz") as packed:
+            packed.extractall(self.folder)
+        self.log, self.runs = self.folder / "sidecar/log", 0
+
+    def export(self, name: str) -> tuple[int, str, dict[str, bytes]]:
+        """Returns the exit code, the messages and the files."""
+        self.runs += 1
+        to = self.folder / f"export-{self.runs}"
+        command = [str(TARGET / "tikv-pitr"), "tables", "export", name, "--to", str(to), "-s", f"local://{self.log}"]
+        done = subprocess.run(command, capture_output=True, text=True, timeout=600)
+        return done.returncode, done.stderr, {file.name: file.read_bytes() for file in to.rglob("*") if file.is_file()}
+
+    def test_json_values_that_lose_their_types_are_reported(self) -> None:
+        code, messages, _ = self.export("types.documents")
+        self.assertEqual(code, 0, messages)
+        self.assertIn("JSON values are written as strings", messages)
+
+    def test_the_largest_element_of_a_vector_has_digits_that_tidb_accepts(self) -> None:
+        code, messages, files = self.export("types.vectors")
+        self.assertEqual(code, 0, messages)
+        self.assertIn(b"[3.4028234663852886e38,", b"".join(files.values()))
+
+    def test_without_a_log_file_the_export_is_unchanged_or_writes_nothing(self) -> None:
+        code, messages, expected = self.export("shop")
+        self.assertEqual(code, 0, messages)
+        refusals = 0
+        for file in sorted(self.log.glob("v1/**/*.log")):
+            hidden = file.rename(self.folder / "hidden")
+            code, messages, files = self.export("shop")
+            hidden.rename(file)
+            with self.subTest(file=file.name):
+                self.assertIn((code, files), [(0, expected), (DAMAGED_ARCHIVE, {})], messages)
+            refusals += code != 0
+        self.assertGreater(refusals, 0)
+
+
+if __name__ == "__main__":
+    unittest.main()
