@@ -8,7 +8,7 @@ use pitr_foundation::ranges::RawRange;
 use pitr_rows::catalog::{self, Database};
 use pitr_rows::{Error, keys};
 
-use crate::Name;
+use crate::{Judgement, Name};
 
 /// A table, a view or a sequence at one time.
 #[derive(Clone, Debug)]
@@ -61,6 +61,8 @@ pub struct Selected {
     pub tables: Vec<Table>,
     /// Why the time is not the end of the period.
     pub note: Option<String>,
+    /// Whether `tables` are all that the database had. Empty for a named table.
+    pub completeness: Judgement,
 }
 
 /// One definition of a table.

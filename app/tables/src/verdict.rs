@@ -1,12 +1,14 @@
 //! Applies the verdict of an archive to rows. Gaps are refused before this, by the timeline.
 //!
 //! A schema change makes a restore of keys inexact, because TiDB may ingest an index. DDL jobs write rows with transactions, so
-//! neither concerns them. The [catalog](crate::Catalog::rows) finds the exceptions: a flashback, and rewrites that older sidecars lost.
+//! neither concerns them. The [catalog](crate::Catalog::rows) finds the exceptions: a flashback, a job of an unknown type, and rewrites
+//! that older sidecars lost.
 
 use pitr_archive::verdict::{Cause, Gap, Grade};
 use pitr_failure::{Code, Failure};
-use pitr_format::catalog::{UnloggedChange, UnloggedKind};
-use pitr_timeline::{CheckedState, Warning, br, doubts};
+use pitr_format::catalog::UnloggedKind;
+use pitr_timeline::tidb::{Period, is_ingest_of};
+use pitr_timeline::{CheckedState, Warning, doubts};
 
 /// What the user of some rows has to know.
 #[derive(Clone, Debug, Default)]
@@ -23,9 +25,19 @@ impl Judgement {
         Self::of(state, |gap| !matches!(gap.cause, Cause::Unlogged(_)))
     }
 
-    /// `changes`: all that the archive has recorded.
-    pub(crate) fn of_rows(state: &CheckedState, changes: &[UnloggedChange]) -> Self {
-        Self::of(state, |gap| concerns_rows(gap, changes))
+    /// `index_builds`: the jobs that have ingested the entries of indexes.
+    pub(crate) fn of_rows(state: &CheckedState, index_builds: &[Period]) -> Self {
+        Self::of(state, |gap| concerns_rows(gap, index_builds))
+    }
+
+    /// Adds the warnings that are new, and the doubt if there is none yet.
+    pub(crate) fn merge(&mut self, other: Self) {
+        for warning in other.warnings {
+            if !self.warnings.contains(&warning) {
+                self.warnings.push(warning);
+            }
+        }
+        self.doubt = self.doubt.take().or(other.doubt);
     }
 
     fn of(state: &CheckedState, counts: impl Fn(&Gap) -> bool) -> Self {
@@ -68,10 +80,10 @@ impl Judgement {
     }
 }
 
-fn concerns_rows(gap: &Gap, changes: &[UnloggedChange]) -> bool {
+fn concerns_rows(gap: &Gap, index_builds: &[Period]) -> bool {
     match &gap.cause {
         Cause::Unlogged(change) => {
-            change.kind != UnloggedKind::SchemaChange && !br::is_index_build(change, changes)
+            change.kind != UnloggedKind::SchemaChange && !is_ingest_of(index_builds, gap)
         }
         _ => true,
     }
@@ -81,6 +93,7 @@ fn concerns_rows(gap: &Gap, changes: &[UnloggedChange]) -> bool {
 mod tests {
     use pitr_failure::Exit;
     use pitr_format::Ts;
+    use pitr_format::catalog::UnloggedChange;
 
     use super::*;
 
@@ -92,13 +105,14 @@ mod tests {
         }
     }
 
-    fn judge(kinds: &[UnloggedKind], grade: Grade) -> Judgement {
+    fn judge(kinds: &[UnloggedKind], grade: Grade, [start, end]: [u64; 2]) -> Judgement {
+        let index_builds = [(Ts::compose(start, 0), Ts::compose(end, 0))];
         let changes: Vec<_> = kinds.iter().copied().map(change).collect();
         let warnings: Vec<_> = changes.iter().copied().map(Warning::Unlogged).collect();
         let findings: Vec<_> = changes
             .iter()
             .map(|change| (grade, Gap::of_change(*change)))
-            .filter(|(_, gap)| concerns_rows(gap, &changes))
+            .filter(|(_, gap)| concerns_rows(gap, &index_builds))
             .collect();
         Judgement::new(&warnings, findings.iter(), "memory://")
     }
@@ -106,18 +120,22 @@ mod tests {
     #[test]
     fn a_schema_change_and_its_ingested_index_do_not_concern_rows() {
         let kinds = [UnloggedKind::SchemaChange, UnloggedKind::Ingest];
-        let judgement = judge(&kinds, Grade::Inexact);
+        let judgement = judge(&kinds, Grade::Inexact, [1_500, 2_500]);
         assert!(judgement.warnings.is_empty() && judgement.doubt.is_none());
     }
 
     #[test]
     fn a_range_delete_or_another_ingest_leaves_rows_unverified() {
-        let with_schema_change = [UnloggedKind::SchemaChange, UnloggedKind::RangeDelete];
-        for kinds in [&with_schema_change[..], &[UnloggedKind::Ingest][..]] {
-            let doubt = judge(kinds, Grade::Inexact).doubt.unwrap();
+        for (kind, index_build) in [
+            (UnloggedKind::RangeDelete, [1_500, 2_500]),
+            (UnloggedKind::Ingest, [100, 900]),
+            (UnloggedKind::Ingest, [2_100, 2_500]),
+        ] {
+            let kinds = [UnloggedKind::SchemaChange, kind];
+            let doubt = judge(&kinds, Grade::Inexact, index_build).doubt.unwrap();
             assert_eq!(doubt.exit(), Exit::Unverified);
 
-            let possible = judge(kinds, Grade::Unproven);
+            let possible = judge(&kinds, Grade::Unproven, index_build);
             assert_eq!((possible.warnings.len(), possible.doubt), (1, None));
         }
     }

@@ -5,10 +5,12 @@
 //! records.rs      collects their versions, and the jobs
 //! generations.rs  derives drops, truncations and renames, and resolves names
 //! new_ids.rs      decides whether the log has the rows that a backup of BR lacks
+//! omitted.rs      finds the tables that a filter has left out of such a backup
 //! ```
 
 mod generations;
 mod new_ids;
+mod omitted;
 mod records;
 mod source;
 #[cfg(test)]
@@ -18,13 +20,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use pitr_failure::{Code, Failure};
-use pitr_format::Ts;
+use pitr_format::{Ts, tidb_keys};
 use pitr_foundation::plural::counted;
 use pitr_foundation::time;
 use pitr_operations::past::scan::Found;
 use pitr_operations::past::{Options, PastData};
 use pitr_rows::catalog::{self, Counters};
-use pitr_rows::keys::{Counter, MetaKey};
+use pitr_rows::job::Job;
+use pitr_rows::keys::{self, Counter, MetaKey};
 use pitr_timeline::br::{self, TableBackup};
 use pitr_timeline::{CheckedState, LogSource, When};
 
@@ -32,15 +35,20 @@ use self::generations::Generations;
 pub use self::generations::{Change, Ending, Generation};
 pub use self::records::{DdlJob, Kind};
 use self::records::{Records, Summary, Version};
+use self::source::Opened;
 pub use self::source::{Since, Source};
 use crate::table::decoding_failure;
 use crate::{Judgement, Name, Selected, Table, TableVersion};
+
+/// How many ids of tables a message names.
+const MAX_NAMED_IDS: usize = 10;
 
 /// See the module.
 pub struct Catalog {
     source: Source,
     period: [Ts; 2],
-    data: Option<PastData>,
+    data: Option<Arc<PastData>>,
+    job_data: Option<Arc<PastData>>,
     backup: Option<Arc<TableBackup>>,
     records: Records,
     generations: Generations,
@@ -51,12 +59,14 @@ impl Catalog {
     /// Reads the history of the catalog, up to the time of `source`.
     pub async fn read(source: Source, since: Since, options: &Options) -> Result<Self, Failure> {
         let opened = Box::pin(source.open(&since, options)).await?;
+        let records = read_records(&opened).await?;
         let (period, data, backup) = (opened.period, opened.data, opened.backup);
-        let records = read_records(data.as_ref(), backup.as_deref(), period).await?;
         let generations = Generations::of(&records, period);
 
-        let judged = data.as_ref().map(|data| Judgement::of_catalog(data.plan()));
-        let mut judgement = judged.unwrap_or_default();
+        let mut judgement = Judgement::default();
+        for part in data.iter().chain(&opened.jobs) {
+            judgement.merge(Judgement::of_catalog(part.plan()));
+        }
         let warnings = &mut judgement.warnings;
         warnings.retain(|warning| !opened.warnings.contains(warning));
         warnings.extend(opened.warnings);
@@ -67,14 +77,15 @@ impl Catalog {
             ));
         }
         warnings.extend(records.flashback().map(describe_flashback));
-        if records.unreadable_jobs > 0 {
-            let jobs = counted(records.unreadable_jobs, "DDL job");
+        if !records.unreadable_jobs.is_empty() {
+            let jobs = counted(records.unreadable_jobs.len(), "DDL job");
             warnings.push(format!("{jobs} cannot be decoded"));
         }
         Ok(Catalog {
             source,
             period,
             data,
+            job_data: opened.jobs,
             backup,
             records,
             generations,
@@ -128,6 +139,59 @@ impl Catalog {
             .collect()
     }
 
+    /// Reads the statements of some jobs, in their order.
+    pub async fn statements(&self, jobs: &[&DdlJob]) -> Result<Vec<String>, Failure> {
+        let keys = jobs
+            .iter()
+            .map(|job| (MetaKey::Job { id: job.id }, job.finished));
+        let stored = get(self.job_data.as_deref(), keys.collect()).await?;
+        let mut statements = Vec::new();
+        for (job, found) in jobs.iter().zip(stored) {
+            let Some(value) = found.and_then(|found| found.value) else {
+                let what = format!("the record of the DDL job {} is gone", job.id);
+                return Err(Failure::new(Code::Internal, what));
+            };
+            let job = Job::parse(&value).map_err(|error| decoding_failure(&error))?;
+            statements.push(job.query);
+        }
+        Ok(statements)
+    }
+
+    /// Says where the list of tables comes from, if it may be incomplete.
+    pub fn list_note(&self) -> Option<String> {
+        Some(format!(
+            "the list of tables comes from the backup {}. If that was taken with a table filter, other tables are missing",
+            self.backup.as_ref()?.uri()
+        ))
+    }
+
+    /// Judges whether all tables are known that a database had at a time.
+    fn completeness(&self, database: &Generation) -> Judgement {
+        let Some(backup) = &self.backup else {
+            return Judgement::default();
+        };
+        let ids = omitted::tables(&self.records, database.id, database.last);
+        let doubt = (!ids.is_empty()).then(|| {
+            let named: Vec<_> = ids.iter().take(MAX_NAMED_IDS).map(i64::to_string).collect();
+            let what = format!(
+                "the log shows {} of {} that the backup does not contain (ids: {})",
+                counted(ids.len(), "table"),
+                database.name,
+                named.join(", ")
+            );
+            Failure::new(Code::RowsNotVerified, what)
+                .at(backup.uri())
+                .effect("the output has only the other tables")
+                .action(
+                    "specify a backup that was taken without a table filter with `--snapshot URL`",
+                )
+        });
+        Judgement {
+            warnings: Vec::from_iter(self.list_note()),
+            doubt,
+        }
+    }
+
     /// What a name referred to just before it was last dropped or truncated. If it never was, at its last time in the period.
     pub async fn select(&self, name: &Name) -> Result<Selected, Failure> {
         let generation = self.generations.to_export(name);
@@ -171,6 +235,11 @@ impl Catalog {
                     ending.change.as_str()
                 )
             }),
+            completeness: if generation.kind == Kind::Database {
+                self.completeness(generation)
+            } else {
+                Judgement::default()
+            },
         })
     }
 
@@ -210,7 +279,7 @@ impl Catalog {
             let at = version.from.max(self.records.start);
             (MetaKey::Table { database, id }, at)
         });
-        let logged = self.get(keys.collect()).await?;
+        let logged = get(self.data.as_deref(), keys.collect()).await?;
         let mut definitions = Vec::new();
         for (version, found) in versions.iter().zip(logged) {
             let definition = if is_in_backup(version) {
@@ -245,19 +314,10 @@ impl Catalog {
         Ok(found)
     }
 
-    /// The newest version of each key up to its time. With a backup of BR, `None` means that it has not changed since.
-    async fn get(&self, keys: Vec<(MetaKey, Ts)>) -> Result<Vec<Option<Found>>, Failure> {
-        let Some(data) = &self.data else {
-            return Ok(vec![None; keys.len()]);
-        };
-        let keys = keys.into_iter().map(|(key, at)| (key.encode(), at));
-        Box::pin(data.while_read(data.get_many(keys.collect()))).await
-    }
-
     /// The counters of a table at a time of the period.
     pub async fn counters(&self, table: &Table, at: Ts) -> Result<Counters, Failure> {
         let keys = Counter::ALL.map(|it| (table.info.counter_key(table.database.id, it), at));
-        let stored = self.get(keys.to_vec()).await?;
+        let stored = get(self.data.as_deref(), keys.to_vec()).await?;
         let in_backup = self.records.backup_counters.get(&table.info.id);
         let mut counters = in_backup.copied().unwrap_or_default();
         for (counter, found) in Counter::ALL.into_iter().zip(stored) {
@@ -293,11 +353,8 @@ impl Catalog {
                 (source::without_volumes(log), Some(backup.ts()))
             }
         };
-        if let Some(table) = self.with_lost_rewrite(tables, &log, base, to).await? {
-            log.policy.snapshot_doubt = Some(format!(
-                "sidecars before 0.2.1 did not log the rows that a column change of {} rewrote",
-                table.name()
-            ));
+        if let Some(doubt) = self.unlogged_by_job(tables, &log, base, to).await? {
+            log.policy.snapshot_doubt = Some(doubt);
         }
         if let Some(job) = self.records.flashback().filter(|job| job.started < to) {
             log.policy.snapshot_doubt = Some(describe_flashback(job));
@@ -330,14 +387,19 @@ impl Catalog {
         Ok(ids)
     }
 
-    /// Finds a table whose rows were rewritten in the part of the log that is read, if an older sidecar has written some of that.
-    async fn with_lost_rewrite<'a>(
+    /// Describes a job in the part of the log that is read, whose changes of these tables may not be in it.
+    async fn unlogged_by_job(
         &self,
-        tables: &'a [Table],
+        tables: &[Table],
         log: &LogSource,
         base: Option<Ts>,
         to: Ts,
-    ) -> Result<Option<&'a Table>, Failure> {
+    ) -> Result<Option<String>, Failure> {
+        let definitions: Vec<_> = tables
+            .iter()
+            .map(|table| (table.database.id, &*table.info))
+            .collect();
+        let doubts = self.records.doubts(&definitions, to);
         let rewritten_after = |start: Ts| {
             tables.iter().find(|table| {
                 let mut versions = self.records.versions(table.info.id).iter();
@@ -345,7 +407,7 @@ impl Catalog {
             })
         };
         // The rest takes requests.
-        if rewritten_after(Ts::ZERO).is_none() {
+        if doubts.is_empty() && rewritten_after(Ts::ZERO).is_none() {
             return Ok(None);
         }
         let start = match base {
@@ -355,9 +417,19 @@ impl Catalog {
                 choosing.await?.base.map_or(Ts::ZERO, |base| base.ts)
             }
         };
-        let table = rewritten_after(start).filter(|_| start < to);
-        if table.is_some() && br::has_older_writer(log.timeline.archive(), start).await? {
-            return Ok(table);
+        if start >= to {
+            return Ok(None);
+        }
+        if let Some((_, doubt)) = doubts.into_iter().find(|(finished, _)| *finished > start) {
+            return Ok(Some(doubt));
+        }
+        if let Some(table) = rewritten_after(start)
+            && br::has_older_writer(log.timeline.archive(), start).await?
+        {
+            return Ok(Some(format!(
+                "sidecars before 0.2.1 did not log the rows that a column change of {} rewrote",
+                table.name()
+            )));
         }
         Ok(None)
     }
@@ -365,8 +437,7 @@ impl Catalog {
     /// Judges the rows that were opened from [`Catalog::rows`], together with this catalog. Omits the [warnings](Catalog::warnings) of
     /// the catalog.
     pub fn judge(&self, rows: Option<&CheckedState>) -> Judgement {
-        let changes = &self.source.timeline().archive().catalog().unlogged;
-        let judged = rows.map(|rows| Judgement::of_rows(rows, changes));
+        let judged = rows.map(|rows| Judgement::of_rows(rows, &self.records.index_builds()));
         let Judgement {
             mut warnings,
             doubt,
@@ -394,11 +465,21 @@ impl Catalog {
     }
 }
 
-async fn read_records(
+/// The newest version of each key up to its time. With a backup of BR, `None` means that it has not changed since.
+async fn get(
     data: Option<&PastData>,
-    backup: Option<&TableBackup>,
-    [_, to]: [Ts; 2],
-) -> Result<Records, Failure> {
+    keys: Vec<(MetaKey, Ts)>,
+) -> Result<Vec<Option<Found>>, Failure> {
+    let Some(data) = data.filter(|_| !keys.is_empty()) else {
+        return Ok(vec![None; keys.len()]);
+    };
+    let keys = keys.into_iter().map(|(key, at)| (key.encode(), at));
+    Box::pin(data.while_read(data.get_many(keys.collect()))).await
+}
+
+async fn read_records(opened: &Opened) -> Result<Records, Failure> {
+    let (data, backup) = (opened.data.as_deref(), opened.backup.as_deref());
+    let [_, to] = opened.period;
     let snapshot = data.and_then(|data| Some(data.plan().base.as_ref()?.ts));
     let start = backup.map(TableBackup::ts).or(snapshot).unwrap_or_default();
     let mut records = Records::new(start, backup.is_some());
@@ -409,10 +490,14 @@ async fn read_records(
         });
         reading.await?;
     }
-    if let Some(data) = data {
-        let keys = source::catalog_keys();
-        let visiting = data.visit_versions(&keys, [start, to], records);
-        records = Box::pin(data.while_read(visiting)).await?;
+    for (part, keys) in [
+        (data, [tidb_keys::all_databases()]),
+        (opened.jobs.as_deref(), [keys::job_history()]),
+    ] {
+        if let Some(part) = part {
+            let visiting = part.visit_versions(&keys, [start, to], records);
+            records = Box::pin(part.while_read(visiting)).await?;
+        }
     }
     records.finish()
 }

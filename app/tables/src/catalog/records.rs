@@ -1,20 +1,23 @@
-//! Collects the versions of the catalog's records. Only a summary of each table stays in memory.
+//! Collects the versions of the catalog's records. Only a summary of each table and of each job stays in memory.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use pitr_failure::Failure;
 use pitr_format::Ts;
 use pitr_operations::past::scan::{VersionSpan, VersionVisitor};
-use pitr_rows::catalog::{Counters, Database, Table};
+use pitr_rows::catalog::{Counters, Database, State, Table};
 use pitr_rows::job::{Job, JobKind, JobState};
 use pitr_rows::keys::MetaKey;
+use pitr_timeline::tidb::{self, Period};
 
 use crate::table::decoding_failure;
 
 /// Begins the name of the column into which `MODIFY COLUMN` rewrites the rows.
 const REWRITTEN_COLUMN: &str = "_Col$_";
+/// The state of an index while it is being filled.
+const REORGANIZING: State = State(3);
 
 /// What an entry of the catalog is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,7 +32,7 @@ pub enum Kind {
     Sequence,
 }
 
-/// A finished DDL job.
+/// A finished DDL job. [`Catalog::statements`](super::Catalog::statements) reads its statement, which may be large.
 #[derive(Clone, Debug)]
 pub struct DdlJob {
     /// Its id.
@@ -46,12 +49,14 @@ pub struct DdlJob {
     pub database_id: i64,
     /// The ids of its tables: before it, then after it.
     pub table_ids: Vec<i64>,
-    /// Its statement.
-    pub statement: String,
     /// When it was submitted.
     pub started: Ts,
     /// When its record was committed, which follows all of its changes.
     pub finished: Ts,
+    /// It has ingested the entries of indexes, even if it was then rolled back.
+    ingests: bool,
+    /// Why it may have changed rows without logging.
+    doubt: Option<String>,
 }
 
 impl DdlJob {
@@ -61,6 +66,8 @@ impl DdlJob {
         table_ids.extend(results.map(|table| table.id));
         table_ids.retain(|id| *id != 0);
         DdlJob {
+            ingests: job.ingests(),
+            doubt: tidb::doubt_about(&job),
             id: job.id,
             kind: job.kind,
             state: job.state,
@@ -68,10 +75,18 @@ impl DdlJob {
             table: job.table_name,
             database_id: job.schema_id,
             table_ids,
-            statement: job.query,
             started: Ts::new(job.start_ts),
             finished,
         }
+    }
+
+    /// Returns whether it names this table or one of its partitions, or else no table and no other database.
+    fn may_concern(&self, database: i64, table: &Table) -> bool {
+        if self.table_ids.is_empty() {
+            return [0, database].contains(&self.database_id);
+        }
+        let mut ids = table.physical_ids().into_iter().chain([table.id]);
+        ids.any(|id| self.table_ids.contains(&id))
     }
 }
 
@@ -101,6 +116,8 @@ pub(super) struct Summary {
     pub partitions: usize,
     /// A column change is rewriting the rows.
     pub is_rewritten: bool,
+    /// An index is being filled.
+    pub is_indexed: bool,
 }
 
 impl Summary {
@@ -118,6 +135,10 @@ impl Summary {
             physical_ids: table.physical_ids(),
             partitions: table.partitions().len(),
             is_rewritten: names.any(|name| name.starts_with(REWRITTEN_COLUMN)),
+            is_indexed: table
+                .indexes
+                .iter()
+                .any(|index| index.state == REORGANIZING),
         }
     }
 }
@@ -133,8 +154,12 @@ pub(super) struct Records {
     pub tables: BTreeMap<i64, Vec<Version<Summary>>>,
     pub jobs: Vec<Arc<DdlJob>>,
     pub backup_counters: BTreeMap<i64, Counters>,
-    /// Jobs only explain changes, so an unreadable one does not prevent an export.
-    pub unreadable_jobs: usize,
+    /// With a backup: the commits that deleted the record of a table, by the ids of the table and of its database.
+    pub deletions: BTreeSet<(i64, i64, Ts)>,
+    /// With a backup: the ids of the tables whose counters were written, and of their databases.
+    pub counted: BTreeSet<(i64, i64)>,
+    /// When the jobs finished that cannot be decoded. They do not prevent an export, but leave it unverified.
+    pub unreadable_jobs: Vec<Ts>,
     failure: Option<Failure>,
 }
 
@@ -177,13 +202,24 @@ impl Records {
                 add_version(versions, id, times, database.map(Arc::new));
             }
             (MetaKey::Table { database, id }, value) => {
+                if self.has_backup && value.is_none() {
+                    self.deletions.insert((id, database, from));
+                }
                 let table = value.map(Table::parse).transpose()?;
                 let versions = self.tables.entry(id).or_default();
                 add_version(versions, database, times, table.as_ref().map(Summary::of));
             }
+            (
+                MetaKey::Counter {
+                    database, table, ..
+                },
+                Some(_),
+            ) if self.has_backup => {
+                self.counted.insert((table, database));
+            }
             (MetaKey::Job { .. }, Some(value)) if is_new => match Job::parse(value) {
                 Ok(job) => self.jobs.push(Arc::new(DdlJob::of(job, from))),
-                Err(_) => self.unreadable_jobs += 1,
+                Err(_) => self.unreadable_jobs.push(from),
             },
             _ => {}
         }
@@ -219,6 +255,37 @@ impl Records {
     pub fn flashback(&self) -> Option<&DdlJob> {
         let mut jobs = self.jobs.iter().map(|job| &**job);
         jobs.find(|job| job.kind == JobKind::FLASHBACK_CLUSTER && job.state.has_succeeded())
+    }
+
+    /// When jobs have ingested the entries of indexes. A running job is not in the history, so the state of its index shows it.
+    pub fn index_builds(&self) -> Vec<Period> {
+        let finished = self.jobs.iter().filter(|job| job.ingests);
+        let mut periods: Vec<_> = finished.map(|job| (job.started, job.finished)).collect();
+        let versions = self.tables.values().flatten();
+        for version in versions.filter(|version| version.value.is_indexed) {
+            let first = self.jobs.partition_point(|job| job.finished < version.from);
+            let mut later = self.jobs.iter().skip(first);
+            if !later.any(|job| job.table_ids.contains(&version.value.id)) {
+                periods.push((version.from, Ts::MAX));
+            }
+        }
+        periods
+    }
+
+    /// The jobs up to `to` that may have changed the rows of these tables without logging: when each finished, and why.
+    pub fn doubts(&self, tables: &[(i64, &Table)], to: Ts) -> Vec<(Ts, String)> {
+        let decoded = self.jobs.iter().filter_map(|job| {
+            let doubt = job.doubt.as_ref().filter(|_| job.started < to)?;
+            let is_concerned = tables
+                .iter()
+                .any(|(database, table)| job.may_concern(*database, table));
+            is_concerned.then(|| (job.finished, doubt.clone()))
+        });
+        let unreadable = self.unreadable_jobs.iter().filter(|at| **at <= to).map(|at| {
+            let what = format!("the DDL job that finished at TSO {at} cannot be decoded, and may have bypassed the log");
+            (*at, what)
+        });
+        decoded.chain(unreadable).collect()
     }
 
     /// Finds the successful job that made a commit. Of the jobs on one object, which run one at a time, it is the next to finish.

@@ -12,7 +12,7 @@ use pitr_operations::past::{Access, Options, PastData};
 use pitr_restore_worker::restore::Versions;
 use pitr_rows::keys;
 use pitr_timeline::br::{BrArchive, TableBackup};
-use pitr_timeline::{Begin, KeySelection, LogSource, Timeline, Warning, When};
+use pitr_timeline::{Begin, CheckedState, KeySelection, LogSource, Timeline, Warning, When};
 
 /// An archive, and the end of the period that is read.
 #[derive(Clone)]
@@ -48,8 +48,10 @@ pub enum Since {
 /// The keys of the catalog, from the snapshot at or before the start of a period.
 pub(super) struct Opened {
     pub period: [Ts; 2],
-    /// `None` if only a backup of BR is read.
-    pub data: Option<PastData>,
+    /// The databases, tables and counters. `None` if only a backup of BR is read.
+    pub data: Option<Arc<PastData>>,
+    /// The jobs. `None` if no log is read.
+    pub jobs: Option<Arc<PastData>>,
     pub backup: Option<Arc<TableBackup>>,
     pub warnings: Vec<String>,
 }
@@ -63,7 +65,7 @@ struct Bounds {
 }
 
 /// The keys of databases, tables, counters and jobs.
-pub(super) fn catalog_keys() -> Vec<RawRange> {
+fn catalog_keys() -> Vec<RawRange> {
     vec![tidb_keys::all_databases(), keys::job_history()]
 }
 
@@ -140,28 +142,58 @@ impl Source {
 
     async fn open_period(&self, period: [Ts; 2], options: &Options) -> Result<Opened, Failure> {
         let [from, to] = period;
-        let (log, backup) = match self {
-            Source::Log(source) => (Some(narrowed(source, catalog_keys(), period).await?), None),
+        let (data, jobs, backup) = match self {
+            Source::Log(source) => {
+                let log = narrowed(source, vec![tidb_keys::all_databases()], period).await?;
+                let data = open_data(log.clone(), options).await?;
+                let jobs = match jobs_after(log, data.plan(), to) {
+                    Some(log) => Some(open_data(log, options).await?),
+                    None => None,
+                };
+                (Some(data), jobs, None)
+            }
             Source::Br { archive, .. } => {
                 let (_, backup) = archive.resolve(&When::at(from)).await?;
-                let changes = archive.changes(&backup, to, catalog_keys());
-                (changes.map(without_volumes), Some(backup))
+                let data = match archive.changes(&backup, to, catalog_keys()) {
+                    Some(log) => Some(open_data(without_volumes(log), options).await?),
+                    None => None,
+                };
+                (data.clone(), data, Some(backup))
             }
-        };
-        let data = match log {
-            Some(log) => {
-                let options = options.clone().with_access(Access::Scan);
-                Some(Box::pin(PastData::open(log, Versions::All, options)).await?)
-            }
-            None => None,
         };
         Ok(Opened {
             period,
             data,
+            jobs,
             backup,
             warnings: Vec::new(),
         })
     }
+}
+
+async fn open_data(log: LogSource, options: &Options) -> Result<Arc<PastData>, Failure> {
+    let options = options.clone().with_access(Access::Scan);
+    let data = Box::pin(PastData::open(log, Versions::All, options)).await?;
+    Ok(Arc::new(data))
+}
+
+/// The jobs that finished after the snapshot of `tables`, which was opened from `log`. The snapshot has all jobs that the cluster has
+/// ever run, and none of those is needed.
+fn jobs_after(mut log: LogSource, tables: &CheckedState, to: Ts) -> Option<LogSource> {
+    let snapshot = tables.base.as_ref().map(|base| base.ts);
+    if tables.long_term().is_some() || snapshot == Some(to) {
+        return None;
+    }
+    log.keys = KeySelection::Ranges(vec![keys::job_history()]);
+    // Only a read from a snapshot continues past a lost checkpoint.
+    let info = log.timeline.info();
+    if let Some(snapshot) = snapshot
+        && info.log_min() <= snapshot
+        && Some(to) <= info.log_max
+    {
+        log.policy.begin = Begin::After(snapshot);
+    }
+    Some(log)
 }
 
 async fn log_bounds(source: &LogSource, needs_starts: bool) -> Result<Bounds, Failure> {

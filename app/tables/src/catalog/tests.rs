@@ -5,12 +5,14 @@ use std::collections::BTreeMap;
 use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
 use pitr_operations::past::scan::{VersionSpan, VersionVisitor};
+use pitr_rows::catalog::Table;
 use pitr_rows::job::JobKind;
-use pitr_rows::keys::MetaKey;
+use pitr_rows::keys::{Counter, MetaKey};
 use serde_json::{Value, json};
 
 use super::generations::{Generation, Generations};
 use super::new_ids::is_new;
+use super::omitted;
 use super::records::Records;
 
 const SHOP: i64 = 2;
@@ -285,9 +287,87 @@ fn an_undecodable_table_is_refused_and_an_undecodable_job_is_counted() {
     let mut history = History::with_shop();
     history.write(200, MetaKey::Job { id: 7 }, Some(json!("text")));
     let records = history.read_into(Records::new(SNAPSHOT, false)).unwrap();
-    assert_eq!((records.jobs.len(), records.unreadable_jobs), (0, 1));
+    assert_eq!((records.jobs.len(), records.unreadable_jobs.len()), (0, 1));
+    let doubts_until = |to| records.doubts(&[], Ts::new(to)).len();
+    assert_eq!((doubts_until(199), doubts_until(200)), (0, 1));
 
     history.put(300, json!({"id": 5, "cols": 1}));
     let failure = history.read_into(Records::new(SNAPSHOT, false)).err();
     assert_eq!(failure.unwrap().code, Code::UndecodableRecord);
+}
+
+#[test]
+fn a_job_of_an_unknown_type_is_a_doubt_about_its_own_table_or_database() {
+    let mut history = History::with_shop();
+    history.job([190, 210], JobKind(200), [5, 5]);
+    history.job([290, 310], JobKind(200), [7, 7]);
+    history.job([390, 410], JobKind::ADD_COLUMN, [5, 5]);
+    history.job([490, 510], JobKind(200), [0, 0]);
+    let records = history.read_into(Records::new(SNAPSHOT, false)).unwrap();
+
+    let doubts = |database, table: Value, to| -> Vec<u64> {
+        let table = Table::parse(table.to_string().as_bytes()).unwrap();
+        let found = records.doubts(&[(database, &table)], Ts::new(to));
+        found.iter().map(|(finished, _)| finished.get()).collect()
+    };
+    assert_eq!(doubts(SHOP, table(5, "t"), 1_000), [210, 510]);
+    assert_eq!(doubts(SHOP, table(5, "t"), 200), [210]);
+    assert_eq!(doubts(99, partitioned(6, "t", &[7]), 1_000), [310]);
+    assert!(doubts(SHOP, table(5, "t"), 190).is_empty());
+}
+
+#[test]
+fn only_a_job_that_ingests_or_an_unfinished_index_explains_an_ingest() {
+    let building = |id| {
+        let mut table = table(id, "t");
+        table["index_info"] = json!([{"id": 1, "state": 3}]);
+        table
+    };
+    let mut history = History::with_shop();
+    history.put(200, building(5));
+    history.job([190, 210], JobKind::ADD_INDEX, [5, 5]);
+    let ingesting = json!({"id": 9, "type": 7, "state": 6, "table_id": 6, "start_ts": 290, "reorg_meta": {"reorg_tp": 2}});
+    history.write(310, MetaKey::Job { id: 9 }, Some(ingesting));
+    history.put(400, building(7));
+
+    let records = history.read_into(Records::new(SNAPSHOT, false)).unwrap();
+    let expected = [(Ts::new(290), Ts::new(310)), (Ts::new(400), Ts::MAX)];
+    assert_eq!(records.index_builds(), expected);
+}
+
+#[test]
+fn the_log_shows_tables_that_a_backup_has_left_out() {
+    let mut history = History::default();
+    for table in [5, 10, 20] {
+        let (database, counter) = (SHOP, Counter::RowId);
+        let key = MetaKey::Counter {
+            database,
+            table,
+            counter,
+        };
+        history.write(150, key, Some(json!(30_000)));
+    }
+    history.delete(500, 5);
+    history.delete(500, 11);
+    history.put(300, table(12, "altered"));
+    history.job([290, 310], JobKind::ADD_COLUMN, [12, 12]);
+    history.put(400, table(20, "created"));
+    history.job([390, 410], JobKind::CREATE_TABLE, [20, 20]);
+    history.delete(500, 20);
+    history.write(
+        420,
+        MetaKey::Table {
+            database: 99,
+            id: 21,
+        },
+        None,
+    );
+    history.put(420, table(21, "moved"));
+    history.job([415, 430], JobKind::RENAME_TABLE, [21, 21]);
+    let records = history.after_backup(&[table(5, "backed up")]);
+
+    let omitted_at = |at| Vec::from_iter(omitted::tables(&records, SHOP, Ts::new(at)));
+    assert_eq!(omitted_at(200), [10, 11, 12]);
+    assert_eq!(omitted_at(499), [10, 11]);
+    assert_eq!(omitted_at(500), [10]);
 }

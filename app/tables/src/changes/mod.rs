@@ -3,10 +3,10 @@
 //! Each commit is decoded with the definition that the table had then. A write that changes no decoded value, such as the rewrite of a
 //! DDL job, is not a change.
 
+#[cfg(test)]
+pub(crate) mod fixture;
 mod row;
 pub(crate) mod spill;
-#[cfg(test)]
-pub(crate) mod testing;
 mod transactions;
 
 use std::ops::ControlFlow;

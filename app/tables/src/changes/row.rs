@@ -173,7 +173,7 @@ impl Collector for Finder {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::changes::testing::{Key, Log, table};
+    use crate::changes::fixture::{Key, Log, table};
 
     /// The time, the change and the last column of the versions of the row 7.
     fn find(log: &Log, key: Key, limit: usize) -> (Vec<String>, bool) {

@@ -134,7 +134,7 @@ impl Counter {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::changes::testing::{Key, Log, table};
+    use crate::changes::fixture::{Key, Log, table};
 
     fn count(log: &Log, max_in_memory: usize, limit: usize) -> (Vec<[u64; 4]>, u64) {
         let (dir, period) = (tempfile::tempdir().unwrap(), [10, 99].map(Ts::new));

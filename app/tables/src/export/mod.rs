@@ -12,7 +12,7 @@ mod target;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use pitr_failure::Failure;
+use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
 use pitr_foundation::plural::counted;
 use pitr_foundation::time;
@@ -106,8 +106,10 @@ pub async fn run(
     let judgement = catalog.judge(state.as_ref());
     let mut exported = Exported {
         tables: Vec::new(),
-        warnings: judgement.warnings,
-        doubt: judgement.doubt,
+        warnings: [&selected.completeness.warnings[..], &judgement.warnings[..]].concat(),
+        doubt: judgement
+            .doubt
+            .or_else(|| selected.completeness.doubt.clone()),
     };
     for ((table, schemas), data) in selected.tables.iter().zip(schemas).zip(data_files) {
         let names = FileNames::of_table(&table.database, &table.info);
@@ -147,7 +149,13 @@ async fn open_rows(
     };
     let mut log = source.choose().await?;
     log.plan_by_keys(u64::MAX).await;
-    log.check().await.map(Some)
+    match log.check().await {
+        // Its own text is about the target of a restore.
+        Err(failure) if failure.code == Code::ArchiveDamaged => {
+            Err(failure.effect("nothing was exported"))
+        }
+        checked => checked.map(Some),
+    }
 }
 
 /// How a table that is loaded from its files differs from the original.

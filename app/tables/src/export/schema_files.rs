@@ -36,8 +36,9 @@ pub(super) fn of_table(
         .map_err(|error| refusal(&error, table.name().to_string()))?;
 
     if info.sequence.is_some() {
-        let value = create::sequence_value(info, counters);
-        let value = value.map(|value| format!("{value};\n")).unwrap_or_default();
+        let value = create::sequence_value(info, counters)
+            .map(|value| format!("{value};\n"))
+            .unwrap_or_default();
         return Ok(vec![(SEQUENCE, format!("{session}{statement};\n{value}"))]);
     }
     if info.view.is_none() {

@@ -39,8 +39,11 @@ impl Staging {
 
         let (folder, path) = (dir.join(FOLDER), dir.join(FOLDER).join(NAMES));
         fs::create_dir_all(&folder).map_err(cannot_write(&folder))?;
-        let names = File::options().append(true).create(true).open(&path);
-        let names = names.map_err(cannot_write(&path))?;
+        let names = File::options()
+            .append(true)
+            .create(true)
+            .open(&path)
+            .map_err(cannot_write(&path))?;
         // Some network file systems have no locks, which is no reason to refuse them.
         if let Err(TryLockError::WouldBlock) = names.try_lock() {
             let what = "another export is writing into this directory";

@@ -192,8 +192,11 @@ impl FileTarget {
     async fn add(&self, ssts: Vec<SstFile>) -> Result<(), Failure> {
         let _turn = self.turns.acquire().await.map_err(Failure::internal)?;
         let files = self.files.clone();
-        let batch = self.env.unblock(move || files.write(&ssts)).await;
-        let batch = batch.map_err(Failure::internal)??;
+        let batch = self
+            .env
+            .unblock(move || files.write(&ssts))
+            .await
+            .map_err(Failure::internal)??;
 
         let mut written = self.written.lock();
         written.files.extend(batch.files);

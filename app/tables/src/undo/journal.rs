@@ -205,8 +205,10 @@ impl Journal {
         self.store_current()?;
         for deleted in self.edits() {
             let deleted = deleted?;
-            let gone = deleted.before.as_deref();
-            let gone = gone.filter(|_| deleted.after.is_none());
+            let gone = deleted
+                .before
+                .as_deref()
+                .filter(|_| deleted.after.is_none());
             let Some(identity) = self.target(&deleted.key)?.identity(&deleted.key, gone)? else {
                 continue;
             };

@@ -7,7 +7,7 @@ use pitr_rows::catalog;
 
 use super::*;
 use crate::TableVersion;
-use crate::changes::testing::{Key, Log, table};
+use crate::changes::fixture::{Key, Log, table};
 
 const ACCIDENT: Selection = Selection::Period([Ts::new(10), Ts::new(29)]);
 

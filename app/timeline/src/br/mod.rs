@@ -33,7 +33,7 @@ use self::listing::{Folder, Kind};
 pub use self::reader::BrArchive;
 pub use self::schema::{Schema, row_range};
 pub use self::table_backup::{TableBackup, TableBase};
-pub use self::window::{BrExclusion, BrPeriod, BrWindow, is_index_build};
+pub use self::window::{BrExclusion, BrPeriod, BrWindow};
 use crate::holds;
 use crate::time_gate::Limit;
 

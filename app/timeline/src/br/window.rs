@@ -237,7 +237,7 @@ fn is_repaired_by_br(gap: &Gap, listing: &Listing, changes: &[UnloggedChange]) -
 }
 
 /// Returns whether a change is an ingest that follows one of the schema changes in `changes`.
-pub fn is_index_build(change: &UnloggedChange, changes: &[UnloggedChange]) -> bool {
+fn is_index_build(change: &UnloggedChange, changes: &[UnloggedChange]) -> bool {
     change.kind == UnloggedKind::Ingest
         && changes.iter().any(|ddl| {
             ddl.kind == UnloggedKind::SchemaChange

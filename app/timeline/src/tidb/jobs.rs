@@ -129,30 +129,11 @@ impl Judgement {
             return;
         }
 
-        let parts: Vec<_> = match effect::of(job.kind) {
-            Effect::OfParts if !job.sub_jobs().is_empty() => {
-                let parts = job.sub_jobs().iter();
-                parts.map(|part| (part.kind, part.reorg_kind)).collect()
-            }
-            _ => vec![(job.kind, job.reorg_meta.kind)],
-        };
-        let name = format!("job {} ({:?})", job.id, statement_of(job));
-        let is_unknown = |(kind, reorg): &&(JobKind, ReorgKind)| match effect::of(*kind) {
-            Effect::Logged => !matches!(reorg.0, 0 | 1 | 3),
-            Effect::BuildsIndexes => !matches!(reorg.0, 0..=3),
-            Effect::OfParts | Effect::Unknown => true,
-        };
-        if let Some((kind, _)) = parts.iter().find(is_unknown) {
-            let kind = match kind.name() {
-                Some(name) => format!("the type \"{name}\""),
-                None => format!("the unknown type {}", kind.0),
-            };
-            return self.doubt(format!("{name} of {kind} may have bypassed the log"));
-        }
-        if !job.state.is_finished() {
-            return self.doubt(format!("{name} has the unknown state {}", job.state.0));
+        if let Some(doubt) = doubt_about(job) {
+            return self.doubt(doubt);
         }
 
+        let name = name_of(job);
         if job.ingests() {
             let period = (Ts::new(job.start_ts), committed);
             self.report.ingests.push(period);
@@ -164,7 +145,7 @@ impl Judgement {
         if job.ingests() {
             self.add_ingested(job, &name);
         }
-        if parts
+        if parts_of(job)
             .iter()
             .any(|(kind, _)| *kind == JobKind::MODIFY_COLUMN)
         {
@@ -251,6 +232,41 @@ impl Judgement {
         });
         indexes.map(|index| index.id).filter(was_ingested).collect()
     }
+}
+
+/// Returns why a job of the history may have changed anything but the entries of indexes without logging.
+pub fn doubt_about(job: &Job) -> Option<String> {
+    let is_unknown = |(kind, reorg): &(JobKind, ReorgKind)| match effect::of(*kind) {
+        Effect::Logged => !matches!(reorg.0, 0 | 1 | 3),
+        Effect::BuildsIndexes => !matches!(reorg.0, 0..=3),
+        Effect::OfParts | Effect::Unknown => true,
+    };
+    if let Some((kind, _)) = parts_of(job).into_iter().find(is_unknown) {
+        let kind = match kind.name() {
+            Some(name) => format!("the type \"{name}\""),
+            None => format!("the unknown type {}", kind.0),
+        };
+        return Some(format!(
+            "{} of {kind} may have bypassed the log",
+            name_of(job)
+        ));
+    }
+    (!job.state.is_finished())
+        .then(|| format!("{} has the unknown state {}", name_of(job), job.state.0))
+}
+
+fn parts_of(job: &Job) -> Vec<(JobKind, ReorgKind)> {
+    match effect::of(job.kind) {
+        Effect::OfParts if !job.sub_jobs().is_empty() => {
+            let parts = job.sub_jobs().iter();
+            parts.map(|part| (part.kind, part.reorg_kind)).collect()
+        }
+        _ => vec![(job.kind, job.reorg_meta.kind)],
+    }
+}
+
+fn name_of(job: &Job) -> String {
+    format!("job {} ({:?})", job.id, statement_of(job))
 }
 
 /// The IDs under which a table has index entries. Those of a global index are under its own.

@@ -21,5 +21,7 @@ mod tests;
 
 pub(crate) use self::archived::examine;
 pub use self::archived::may_have_schema;
+pub use self::effect::{Period, is_ingest_of};
+pub use self::jobs::doubt_about;
 pub use self::report::{DdlReport, RunningJob, unreadable};
 pub use self::schema_steps::are_all_logged;

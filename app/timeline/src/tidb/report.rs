@@ -2,11 +2,12 @@
 
 use pitr_archive::verdict::{Cause, Gap};
 use pitr_failure::{Code, Failure};
-use pitr_format::Ts;
 use pitr_format::catalog::UnloggedKind;
 use pitr_foundation::time::Shown;
 use schemars::JsonSchema;
 use serde::Serialize;
+
+use super::effect::{Period, is_ingest_of};
 
 /// Indexes, jobs and doubts that a message names.
 const MAX_NAMED: usize = 3;
@@ -27,7 +28,7 @@ pub struct DdlReport {
     pub doubts: Vec<String>,
     /// When the jobs ran that have ingested files.
     #[serde(skip)]
-    pub(super) ingests: Vec<(Ts, Ts)>,
+    pub(super) ingests: Vec<Period>,
 }
 
 /// A DDL job that had not finished.
@@ -50,11 +51,10 @@ impl DdlReport {
     ///
     /// The counters of the stores do not show what was ingested, so a clean report never explains an ingest.
     pub(crate) fn explains(&self, gap: &Gap) -> bool {
-        let overlaps = |(start, end): &(Ts, Ts)| *start <= gap.up_to && gap.after <= *end;
         match gap.cause {
             Cause::Unlogged(change) => match change.kind {
                 UnloggedKind::SchemaChange => true,
-                UnloggedKind::Ingest => !self.is_clean() && self.ingests.iter().any(overlaps),
+                UnloggedKind::Ingest => !self.is_clean() && is_ingest_of(&self.ingests, gap),
                 UnloggedKind::RangeDelete => false,
             },
             _ => false,

@@ -7,6 +7,9 @@ use pitr_timeline::When;
 use crate::cli::output;
 use crate::cli::past_args::PastArgs;
 
+/// How many statements a listing reads at a time.
+pub(super) const STATEMENTS_PER_READ: usize = 256;
+
 /// The period that is read.
 #[derive(Debug, clap::Args)]
 pub(super) struct Interval {

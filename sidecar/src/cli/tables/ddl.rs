@@ -9,7 +9,7 @@ use pitr_tables::catalog::DdlJob;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::args::{Interval, catalog_in, one_line};
+use super::args::{Interval, STATEMENTS_PER_READ, catalog_in, one_line};
 use crate::cli::args::OutputArgs;
 use crate::cli::output::Lines;
 use crate::cli::past_args::PastArgs;
@@ -69,22 +69,27 @@ pub(in crate::cli) struct Line {
 /// Runs the command.
 pub async fn run(args: Args) -> Outcome {
     let catalog = catalog_in(&args.past, &args.interval).await?;
-    let jobs = catalog.jobs(args.name.as_ref());
+    let mut jobs = catalog.jobs(args.name.as_ref());
     if jobs.is_empty() {
         // A mistyped name must not look like a table without changes.
         catalog.generations(args.name.as_ref())?;
         let [from, to] = catalog.period().map(time::line);
         output::say(&format!("no DDL job finished between {from} and {to}"));
     }
-    let (mut out, limit) = (Lines::new(args.output.json), args.limit);
-    for job in jobs.into_iter().rev().take(limit.unwrap_or(usize::MAX)) {
-        out.print(&Line::of(job))?;
+    jobs.reverse();
+    jobs.truncate(args.limit.unwrap_or(usize::MAX));
+    let mut out = Lines::new(args.output.json);
+    for batch in jobs.chunks(STATEMENTS_PER_READ) {
+        let statements = catalog.statements(batch).await?;
+        for (job, statement) in batch.iter().zip(statements) {
+            out.print(&Line::of(job, statement))?;
+        }
     }
     Ok(Exit::Ok)
 }
 
 impl Line {
-    fn of(job: &DdlJob) -> Self {
+    fn of(job: &DdlJob, statement: String) -> Self {
         let known = |name: &str| (!name.is_empty()).then(|| name.to_owned());
         let (kind, state) = (job.kind.name(), job.state.name());
         Line {
@@ -96,7 +101,7 @@ impl Line {
             table_id: job.table_ids.first().copied(),
             started: time::show(job.started),
             finished: time::show(job.finished),
-            statement: job.statement.clone(),
+            statement,
             has_succeeded: job.state.has_succeeded(),
         }
     }

@@ -5,11 +5,11 @@ use std::fmt;
 use pitr_failure::Exit;
 use pitr_foundation::time;
 use pitr_tables::Name;
-use pitr_tables::catalog::{Change, Generation, Kind};
+use pitr_tables::catalog::{Change, DdlJob, Generation, Kind};
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::args::{Interval, catalog_at, catalog_in, one_line};
+use super::args::{Interval, STATEMENTS_PER_READ, catalog_at, catalog_in, one_line};
 use crate::cli::args::OutputArgs;
 use crate::cli::diff::shell_word;
 use crate::cli::output::Lines;
@@ -84,6 +84,9 @@ pub async fn run(args: Args) -> Outcome {
         Some(at) => catalog_at(&args.past, Some(at)).await?,
         None => catalog_in(&args.past, &args.interval).await?,
     };
+    if let Some(note) = catalog.list_note() {
+        output::say(&format!("note: {}", one_line(&note)));
+    }
     let mut listed = catalog.generations(args.name.as_ref())?;
     listed.retain(|generation| {
         let is_system = SYSTEM_DATABASES.contains(&generation.name.database.as_str());
@@ -94,14 +97,23 @@ pub async fn run(args: Args) -> Outcome {
         output::say(&format!("nothing was found between {from} and {to}"));
     }
     let mut out = Lines::new(args.output.json);
-    for generation in listed {
-        out.print(&Line::of(generation))?;
+    for batch in listed.chunks(STATEMENTS_PER_READ) {
+        let jobs: Vec<_> = batch.iter().copied().filter_map(job_of).collect();
+        let mut statements = catalog.statements(&jobs).await?.into_iter();
+        for generation in batch {
+            let statement = job_of(generation).and_then(|_| statements.next());
+            out.print(&Line::of(generation, statement))?;
+        }
     }
     Ok(Exit::Ok)
 }
 
+fn job_of(generation: &Generation) -> Option<&DdlJob> {
+    generation.ending.as_ref()?.job.as_deref()
+}
+
 impl Line {
-    fn of(generation: &Generation) -> Self {
+    fn of(generation: &Generation, statement: Option<String>) -> Self {
         let (name, ending) = (&generation.name, generation.ending.as_ref());
         Line {
             kind: match generation.kind {
@@ -122,7 +134,7 @@ impl Line {
                 Change::Renamed(name) => Some(name.to_string()),
                 _ => None,
             }),
-            statement: ending.and_then(|ending| Some(ending.job.as_ref()?.statement.clone())),
+            statement,
             at: time::show(generation.last),
         }
     }

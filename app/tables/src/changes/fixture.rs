@@ -94,8 +94,10 @@ impl Log {
             let mut until = Ts::MAX;
             for (at, (started, value)) in commits.iter().rev() {
                 let committed = Ts::new(*at);
-                let earlier = commits.range(..*at).next_back();
-                let earlier = earlier.filter(|_| committed > from);
+                let earlier = commits
+                    .range(..*at)
+                    .next_back()
+                    .filter(|_| committed > from);
                 if until > from {
                     to.add(&VersionSpan {
                         key: &key,
