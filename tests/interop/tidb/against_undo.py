@@ -16,7 +16,7 @@ from interop.launchers.programs import program
 from interop.launchers.tidb import TidbCluster
 from interop.launchers.tikv_stores import LOG_START_FLAGS
 from interop.tidb import schemas
-from interop.tidb.session import Row, Session, quoted, text
+from interop.tidb.session import Rejected, Row, Session, quoted, text
 from interop.tikv.against_tikv import WithTikv
 
 SECONDS = 900
@@ -46,6 +46,8 @@ class Case:
     conflicts: int = 0
     # The rows that the first run skips, because of `unarchived`.
     skipped: int = 0
+    # Whether the file fails, because `unarchived` changes the definition.
+    is_outdated: bool = False
 
 
 def of_handle(name: str, definition: str, has_key: bool = True) -> Case:
@@ -69,6 +71,11 @@ def of_guard(name: str, kind: str, value: str, similar: str) -> Case:
     setup = f"CREATE TABLE t (id INT PRIMARY KEY, n INT, v {kind}); INSERT INTO t VALUES (1, 0, {value}), (2, 0, {value})"
     change = f"UPDATE t SET v = {similar} WHERE id = 2"
     return Case(f"guard_{name}", setup, "UPDATE t SET n = 1", f"UPDATE t SET n = 1 WHERE id = 2; {change}", unarchived=change, skipped=1)
+
+
+def of_outdated(name: str, wrong: str, unarchived: str) -> Case:
+    """No guard of a row notices this change after the end of the archive."""
+    return Case(f"outdated_{name}", UNIQUE + "; UPDATE t SET n = 1000", wrong, f"{wrong}; {unarchived}", unarchived=unarchived, is_outdated=True)
 
 
 def of_types() -> Case:
@@ -161,6 +168,9 @@ CASES = [
         "altered", UNIQUE, "UPDATE t SET n = 1; DELETE FROM t WHERE id = 4", "ALTER TABLE t ADD COLUMN added INT DEFAULT 7; RENAME TABLE t TO renamed",
         later="ALTER TABLE t ADD COLUMN added INT DEFAULT 7; RENAME TABLE t TO renamed",
     ),
+    of_outdated("narrowed", "UPDATE t SET n = 1; DELETE FROM t WHERE id = 4", "ALTER TABLE t MODIFY COLUMN n TINYINT"),
+    of_outdated("added", f"{SWAP}; INSERT INTO t VALUES (5, 5, 0)", "ALTER TABLE t ADD COLUMN added INT; UPDATE t SET added = id"),
+    of_outdated("truncated", "DELETE FROM t", "TRUNCATE TABLE t"),
 ]
 
 
@@ -175,6 +185,18 @@ def execute(port: int, settings: tuple[str, ...], file: pathlib.Path) -> tuple[i
     with Session(port, *settings) as session:
         ((restored, skipped),) = session.run(*STATEMENT.findall(file.read_bytes()))
         return int(text(restored)), int(text(skipped))
+
+
+def execute_despite_errors(port: int, file: pathlib.Path) -> tuple[list[str], list[Row]]:
+    """Like `source` in `mysql`. Returns the errors and the last result."""
+    errors, rows = [], []
+    with Session(port) as session:
+        for statement in STATEMENT.findall(file.read_bytes()):
+            try:
+                rows = session.run(statement)
+            except Rejected as error:
+                errors.append(str(error.__cause__))
+    return errors, rows
 
 
 class Undo(WithTikv):
@@ -236,6 +258,12 @@ class Undo(WithTikv):
                     self.assertCountEqual([line["row"] for line in conflicts], [{"w": f"w{id}", "id": str(id)} for id in (2, 5, 7, 12)])
 
                 statements, expected = total["inserts"] + total["updates"] + total["deletes"], rows_of(self.session, f"{case.name} expected")
+                if case.is_outdated:
+                    errors, counts = execute_despite_errors(self.port, file)
+                    self.assertEqual(rows_of(self.session, case.name), expected)
+                    self.assertEqual((len(errors), counts), (1, [(b"0", b"%d" % statements)]))
+                    self.assertIn("a table was altered after the end of the archive", errors[0])
+                    continue
                 self.assertEqual(execute(self.port, CLIENTS[number % 2], file), (statements - case.skipped, case.skipped))
                 self.assertEqual(rows_of(self.session, case.name), expected)
                 self.assertEqual(execute(self.port, CLIENTS[1 - number % 2], file), (0, statements))

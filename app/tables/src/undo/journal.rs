@@ -230,6 +230,16 @@ impl Journal {
         })
     }
 
+    /// The tables that have edits.
+    pub fn edited_tables(&self) -> Result<Vec<&Table>, Failure> {
+        let mut tables = BTreeMap::new();
+        for edit in self.edits() {
+            let table = &self.target(&edit?.key)?.definition.table;
+            tables.insert(table.info.id, table);
+        }
+        Ok(tables.into_values().collect())
+    }
+
     /// In the order of their keys.
     pub fn edits(&self) -> impl Iterator<Item = Result<Edit, Failure>> + '_ {
         let entries = self.spill.entries(EDITS);

@@ -9,7 +9,7 @@
 //! unique_keys.rs  the values of unique keys, by which rows depend on each other
 //! order.rs        finds the conflicts, and an order that violates no unique key
 //! statements.rs   the guarded statement for a row
-//! script.rs       the file: its session, its transactions and its count
+//! script.rs       the file: its session, its check of the definitions, its transactions and its count
 //! ```
 
 mod journal;
@@ -133,7 +133,8 @@ pub async fn run(
     let is_exact = judgement.doubt.is_none();
     let (journal, counts, notes) = unblock(&data, move || {
         journal.finish()?;
-        script.begin([since, until, period[1]], is_exact)?;
+        let edited = journal.edited_tables()?;
+        script.begin([since, until, period[1]], &edited, is_exact)?;
         let (counts, notes) = order::write(&journal, &mut script)?;
         if counts == Counts::default() {
             return Err(nothing_to_undo([since, until]));

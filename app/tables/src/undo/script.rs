@@ -10,14 +10,19 @@ use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
 use pitr_foundation::time;
 use pitr_rows::sql;
+use pitr_rows::value::Value;
 
 use super::Counts;
+use crate::Table;
 
 const FIRST_LINE: &str = "-- Written by tikv-pitr tables undo.\n";
 /// A transaction ends after this many rows,
 const MAX_ROWS: usize = 1_000;
 /// or after this much SQL.
 const MAX_BYTES: usize = 4 << 20;
+
+/// SQL cannot raise an error, so the message is the name of a missing column.
+const ALTERED: &str = "Nothing is restored: a table was altered after the end of the archive. Wait for the log, and write this file again";
 
 /// See the module. The file gets its name when it is complete.
 pub(super) struct Script {
@@ -48,8 +53,13 @@ impl Script {
         })
     }
 
-    /// Writes the header. `times`: the undone period, and the end of the archive.
-    pub fn begin(&mut self, times: [Ts; 3], is_exact: bool) -> Result<(), Failure> {
+    /// Writes the header. `times`: the undone period, and the end of the archive. `tables`: those that get statements.
+    pub fn begin(
+        &mut self,
+        times: [Ts; 3],
+        tables: &[&Table],
+        is_exact: bool,
+    ) -> Result<(), Failure> {
         let [since, until, end] = times.map(time::line);
         let doubt = if is_exact {
             ""
@@ -67,6 +77,30 @@ impl Script {
              SET tidb_opt_write_row_id = 1;\n\
              SET @restored = 0;\n",
             sql::SESSION
+        ))?;
+        self.require_definitions(tables, times[2])
+    }
+
+    /// The guards do not know a column that was added after `end`, and `IGNORE` would truncate a value for one that was narrowed. So
+    /// the file fails, and rolls everything back if the client continues. TiDB shows the last change of a table as its `create_time`.
+    fn require_definitions(&mut self, tables: &[&Table], end: Ts) -> Result<(), Failure> {
+        let text = |name: &str| sql::portable_literal(&Value::Text(name.as_bytes().into()));
+        let (seconds, millis) = (end.physical_ms() / 1000, end.physical_ms() % 1000);
+        self.write(&format!("SET @altered = {};\n", tables.len()))?;
+        for table in tables {
+            self.write(&format!(
+                "SET @altered = @altered - (SELECT COUNT(*) FROM information_schema.tables WHERE table_schema = {} AND table_name = {} \
+                 AND tidb_table_id = {} AND create_time <= FROM_UNIXTIME({seconds}.{millis:03}));\n",
+                text(table.database.name.as_str()),
+                text(table.info.name.as_str()),
+                table.info.id
+            ))?;
+        }
+        self.write(&format!(
+            "SET @statement = IF(@altered = 0, 'DO 0', 'ROLLBACK');\n\
+             PREPARE rollback_if_altered FROM @statement;\n\
+             SET @statement = IF(@altered = 0, 'DO 0', 'DO `{ALTERED}`');\n\
+             PREPARE conditional FROM @statement;\n"
         ))
     }
 
@@ -87,7 +121,7 @@ impl Script {
 
     fn commit(&mut self) -> Result<(), Failure> {
         if self.rows > 0 {
-            self.write("COMMIT;\n")?;
+            self.write("EXECUTE rollback_if_altered;\nCOMMIT;\n")?;
         }
         (self.rows, self.bytes) = (0, 0);
         Ok(())
@@ -112,7 +146,8 @@ impl Script {
     pub fn end_exchange(&mut self, rows: usize) -> Result<(), Failure> {
         let steps = 2 * rows;
         self.write(&format!(
-            "SET @statement = IF(@steps = {steps}, 'COMMIT', 'ROLLBACK');\n\
+            "EXECUTE rollback_if_altered;\n\
+             SET @statement = IF(@steps = {steps}, 'COMMIT', 'ROLLBACK');\n\
              PREPARE conditional FROM @statement;\n\
              EXECUTE conditional;\n\
              ROLLBACK;\n\
@@ -126,6 +161,7 @@ impl Script {
         self.write(&format!(
             "SET tidb_opt_write_row_id = DEFAULT;\n\
              SET foreign_key_checks = DEFAULT;\n\
+             SET @restored = IF(@altered = 0, @restored, 0);\n\
              SELECT @restored AS restored, {expected} - @restored AS skipped;\n"
         ))?;
         let synced = self

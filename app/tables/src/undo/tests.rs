@@ -37,7 +37,7 @@ fn undo(log: &Log, key: Key, selection: Selection) -> Result<Undone, Failure> {
     log.replay(selection.period(), &mut journal)?;
     journal.finish()?;
     let mut script = Script::create(&path)?;
-    script.begin([Ts::new(1); 3], true)?;
+    script.begin([Ts::compose(7_005, 0); 3], &journal.edited_tables()?, true)?;
     let (counts, warnings) = order::write(&journal, &mut script)?;
     script.publish(&counts)?;
 
@@ -197,7 +197,7 @@ fn the_file_has_bounded_transactions_and_replaces_only_an_earlier_undo() {
     let path = dir.path().join("undo.sql");
     for _ in 0..2 {
         let mut script = Script::create(&path).unwrap();
-        script.begin([Ts::new(1); 3], false).unwrap();
+        script.begin([Ts::new(1); 3], &[], false).unwrap();
         (0..2_001).for_each(|_| script.add("DO 0").unwrap());
         script.publish(&Counts::default()).unwrap();
     }
@@ -210,6 +210,22 @@ fn the_file_has_bounded_transactions_and_replaces_only_an_earlier_undo() {
     fs::write(&path, "-- a dump").unwrap();
     let failure = Script::create(&path).err().unwrap();
     assert_eq!(failure.code, Code::CannotWriteFile);
+}
+
+#[test]
+fn nothing_is_committed_if_a_table_was_altered_after_the_archive() {
+    let mut log = filled();
+    log.put(20, 1, [1, 20, 0])
+        .put(20, 2, [2, 10, 0])
+        .delete(20, 3);
+    let text = undo(&log, Key::Clustered, ACCIDENT).unwrap().text;
+    let count = |part: &str| text.matches(part).count();
+    assert_eq!(count("SET @altered = 1;"), 1);
+    assert_eq!(count("create_time <= FROM_UNIXTIME(7.005)"), 1);
+    assert_eq!(
+        ["BEGIN ", "EXECUTE rollback_if_altered;"].map(count),
+        [2, 2]
+    );
 }
 
 #[test]
