@@ -86,8 +86,8 @@ class StockBr(Sidecar):
         return str(flags)
 
     def run_command(self, command: str) -> str:
-        """Omits the warning that the guide announces."""
-        return re.sub(r"(?m)^WARNING: .*\bcomplete.*\n", "", super().run_command(command))
+        """Omits the warning and the note that the guide announces."""
+        return re.sub(r"(?m)^(?:WARNING: completeness is unknown|note: the list of tables comes from the backup) .*\n", "", super().run_command(command))
 
 
 if __name__ == "__main__":
