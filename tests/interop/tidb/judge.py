@@ -9,6 +9,7 @@ import argparse
 import collections
 import concurrent.futures
 import contextlib
+import dataclasses
 import json
 import os
 import pathlib
@@ -77,10 +78,20 @@ def changes(before: dict[int, Row], after: dict[int, Row]) -> dict[int, str]:
     return {id: "insert" if id not in before else "delete" if id not in after else "update" for id in differing}
 
 
+def answered(states: list[State]) -> Iterator[State]:
+    """SELECT refuses a table during its DROP, but an export still has it. The reference is then FLASHBACK, which recovers only the last drop."""
+    recovered = {state.name: state.database for state in states if "FLASHBACK recovers" in state.label}
+    for state in states:
+        if not re.match(r"DROP TABLE t, after [1-9]", state.label):
+            yield state
+        elif not any(other.name == state.name and (other.at or 0) > (state.at or 0) and selected(other) for other in states if other.database):
+            yield dataclasses.replace(state, database=recovered[state.name])
+
+
 class Judge:
     def __init__(self, folder: pathlib.Path, only: str = "") -> None:
         self.answers, self.problems = answers.load(folder), list[str]()
-        self.states = [state for state in self.answers.states if re.search(only, f"{state.name}: {state.label}")]
+        self.states = [state for state in answered(self.answers.states) if re.search(only, f"{state.name}: {state.label}")]
         self.source = ["-s", f"local://{folder.resolve()}/log"]
         if self.answers.snapshot:
             self.source += ["--snapshot", f"local://{folder.resolve()}/{self.answers.snapshot}"]
@@ -154,7 +165,11 @@ class Judge:
             for job in self.answers.jobs:
                 with self.checking(f"ddl, job {job['id']}"):
                     found = jobs.get(job["id"])
-                    same("the job", (job["statement"], job["finished"]), found and (found["statement"], found["finished"]["tso"]))
+                    same("the statement", job["statement"], found and found["statement"])
+                    # TiDB records the start of the job's last transaction, and we show its commit.
+                    times = jobs[job["id"]]["started"]["tso"], jobs[job["id"]]["finished"]["tso"]
+                    if not job["started"] <= times[0] <= job["finished"] < times[1] < job["finished"] + (SECONDS * 1000 << 18):
+                        raise Failure(f"TiDB has {job}, found {times}")
 
     def check_history(self) -> None:
         for name in self.answers.transactions[0].after.tables:

@@ -12,7 +12,7 @@ import shutil
 import signal
 import tarfile
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import Any
 
 from harness.workplace import ROOT, Workplace, end
@@ -66,14 +66,21 @@ def stored_tables(workload: Workload, state: State) -> Iterator[dict[str, Any]]:
             }
 
 
-def save_rows(workload: Workload, folder: pathlib.Path) -> None:
-    """One line for each table, and for each definition that a DDL statement gave it."""
+def shape(case: dict[str, Any]) -> str:
+    """What makes a case differ for the decoder."""
+    table = case["table"]
+    columns = [(column["id"], column["state"]) for column in table["cols"] or []]
+    return repr((case["create"], columns, table["partition"] and table["partition"].get("ddl_state")))
+
+
+def save_rows(cases: Iterable[dict[str, Any]], folder: pathlib.Path) -> None:
+    """One line for each fixed table, and for each shape that a DDL statement gave a table."""
     files: dict[str, dict[str, str]] = {}
-    for state in workload.answers.states:
-        if state.at and state.database and (state.label == "filled" or state.name.startswith("ddl_")):
-            name = "ddl" if state.name.startswith("ddl_") else "names" if state.name == schemas.ODD_NAME else state.name
-            for table in stored_tables(workload, state):
-                files.setdefault(name, {})[json.dumps(table["table"])] = json.dumps(table, default=shown, ensure_ascii=False, separators=(",", ":"))
+    for case in cases:
+        database = case["database"]["db_name"]["O"]
+        if not database.startswith("random") and case["table"]["name"]["O"] != "long_values":
+            name = "ddl" if database.startswith("ddl_") else "names" if database == schemas.ODD_NAME else database
+            files.setdefault(name, {})[shape(case)] = json.dumps(case, default=shown, ensure_ascii=False, separators=(",", ":"))
     folder.mkdir(parents=True, exist_ok=True)
     for name, lines in files.items():
         (folder / f"{name}.jsonl").write_text("".join(f"{line}\n" for line in lines.values()))
@@ -96,7 +103,8 @@ def main() -> None:
     with workplace() as place:
         if args.folder:
             workload = archives.record(place, args.kind, everything(args.seed), args.folder)
-            save_rows(workload, args.folder / "rows")
+            states = [state for state in workload.answers.states if state.at and state.database and state.label != "changed" and state.name != "shop"]
+            save_rows((case for state in states for case in stored_tables(workload, state)), args.folder / "rows")
         else:
             archives.record(place, args.kind, sample(), place.path("saved"))
             GOLDEN.mkdir(exist_ok=True)

@@ -339,7 +339,9 @@ def random_schema(name: str, seed: int) -> Schema:
     rng.shuffle(parts)
     if key:
         parts.append(f"PRIMARY KEY ({', '.join(key)}) {rng.choice(('CLUSTERED', 'CLUSTERED', 'NONCLUSTERED'))}")
-    partitioning = f" PARTITION BY KEY ({key[0]}) PARTITIONS {rng.randint(1, 4)}" if key and rng.random() < 0.3 else ""
+    # With other types, such as a zero DATETIME, TiDB can look for a row in the wrong partition.
+    hashed = [column for column, kind in zip(columns, kinds, strict=True) if column in key and ("INT" in kind or kind.endswith("(20)"))]
+    partitioning = f" PARTITION BY KEY ({hashed[0]}) PARTITIONS {rng.randint(1, 4)}" if hashed and rng.random() < 0.5 else ""
     added = rng.choice([kind for kind in kinds if "VECTOR" not in kind] or ["INT"])
     changes = [
         f"ALTER TABLE {{t}} ADD COLUMN added {added} {rng.choice(('NULL', 'NOT NULL'))} FIRST",

@@ -1,5 +1,7 @@
 """A connection to TiDB that passes statements and values on as bytes, and what SELECT says about a database at a point in time."""
 
+import contextlib
+from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Any
 
@@ -9,13 +11,22 @@ from pymysql.constants import CLIENT  # type: ignore[import-untyped]
 from harness.workplace import Failure
 
 Row = tuple[bytes | None, ...]
-NO_SUCH_DATABASE = 1049
+NO_SUCH_DATABASE, NO_SUCH_TABLE = 1049, 1146
 
 
 class Rejected(Failure):
     def __init__(self, statement: bytes, error: Exception) -> None:
         super().__init__(f"{statement[:300]!r}: {error}")
         self.code = error.args[0]
+
+
+@contextlib.contextmanager
+def ignoring(*codes: int) -> Iterator[None]:
+    try:
+        yield
+    except Rejected as error:
+        if error.code not in codes:
+            raise
 
 
 @dataclass(frozen=True)
@@ -110,11 +121,11 @@ class Session:
         return Table(kind, create, columns, sorted_rows(self.run(f"SELECT {', '.join(map(exact, columns))} FROM {both} USE INDEX ()")))
 
     def database(self, name: str) -> Database | None:
-        try:
-            create = self.run(f"SHOW CREATE DATABASE {quoted(name)}")[0][1] or b""
-        except Rejected as error:
-            if error.code == NO_SUCH_DATABASE:
-                return None
-            raise
-        tables = self.run(f"SHOW FULL TABLES FROM {quoted(name)}")
-        return Database(create, {text(table): self.table(name, text(table), text(kind)) for table, kind in tables})
+        with ignoring(NO_SUCH_DATABASE):
+            found = Database(self.run(f"SHOW CREATE DATABASE {quoted(name)}")[0][1] or b"", {})
+            for table, kind in self.run(f"SHOW FULL TABLES FROM {quoted(name)}"):
+                # While a table is being dropped, SHOW TABLES still lists it.
+                with ignoring(NO_SUCH_TABLE):
+                    found.tables[text(table)] = self.table(name, text(table), text(kind))
+            return found
+        return None

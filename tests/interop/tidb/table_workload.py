@@ -1,12 +1,11 @@
 """Writes the tables and runs the DDL statements that the `tables` commands are judged by, and asks TiDB what they contained."""
 
 import concurrent.futures
-import contextlib
 import itertools
 import json
 import queue
 import time
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 
 from harness.txn_client import TxnClient
@@ -14,10 +13,10 @@ from harness.workplace import Failure, say
 from interop.tidb import schemas, statements, stored
 from interop.tidb.answers import Answers, State, Transaction
 from interop.tidb.schemas import Schema
-from interop.tidb.session import Rejected, Session, quoted, text
+from interop.tidb.session import NO_SUCH_TABLE, Session, ignoring, quoted, text
 
 LAX = "sql_mode = 'NO_AUTO_VALUE_ON_ZERO,ALLOW_INVALID_DATES'"
-NO_SUCH_TABLE, UNFIT_FOR_NEW_TYPE, SCHEMA_CHANGED = 1146, 1105, 8028
+UNFIT_FOR_NEW_TYPE, SCHEMA_CHANGED = 1105, 8028
 THREADS = 6
 # They write row format 1, row format 2, and format 2 with checksums.
 Writers = tuple[Session, Session, Session]
@@ -214,12 +213,3 @@ def insert(writers: Writers, database: str, schema: Schema, numbers: range) -> N
         rows = [", ".join(schema.rows[number] + [str(number) for _ in counter]) for number in numbers if number % len(writers) == turn]
         if rows:
             writer.run(f"INSERT IGNORE INTO {quoted(database, schema.name)} ({columns}) VALUES ({'), ('.join(rows)})")
-
-
-@contextlib.contextmanager
-def ignoring(*codes: int) -> Iterator[None]:
-    try:
-        yield
-    except Rejected as error:
-        if error.code not in codes:
-            raise

@@ -3,6 +3,7 @@
 
 mod create;
 mod properties;
+mod recorded;
 mod records;
 mod rows;
 mod support;
