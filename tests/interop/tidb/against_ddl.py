@@ -1,8 +1,10 @@
 """The verdict of `restore point` across the DDL statements of a real TiDB, and the SQL that it prints."""
 
+import contextlib
 import json
 import subprocess
 import unittest
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
@@ -13,7 +15,7 @@ from interop.tidb.guide import SECONDS, Guide
 from interop.tidb.workload import contents
 from interop.tikv.against_tikv import WithTikv
 
-PLAIN = "dropped", "truncated", "recovered", "altered", "moved", "gone", "emptied", "failed", "rewritten", "narrowed", "swapped", "blocked"
+PLAIN = "dropped", "truncated", "recovered", "altered", "moved", "gone", "emptied", "failed", "rewritten", "narrowed", "swapped", "blocked", "several"
 ROWS = "WITH RECURSIVE c (n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM c WHERE n < 20) SELECT n, n, CONCAT('Note ', n % 5) FROM c"
 COLUMNS = "id INT NOT NULL, n INT, note VARCHAR(40)"
 
@@ -23,6 +25,7 @@ CREATE DATABASE shop; CREATE DATABASE shop_other; USE shop;
 CREATE TABLE hashed ({COLUMNS}, KEY by_n (n)) PARTITION BY HASH (id) PARTITIONS 2; INSERT INTO hashed {ROWS};
 CREATE TABLE parts ({COLUMNS}) PARTITION BY RANGE (id) (PARTITION a VALUES LESS THAN (100), PARTITION b VALUES LESS THAN (200));
 INSERT INTO parts {ROWS};
+CREATE TABLE imported LIKE blocked; CREATE TABLE imported_too LIKE blocked; ALTER TABLE several ADD INDEX by_n (n);
 ALTER TABLE rewritten ADD INDEX by_n (n), ADD INDEX untouched (id); ALTER TABLE narrowed ADD INDEX by_n (n)
 """
 
@@ -48,6 +51,7 @@ ALTER TABLE moved ADD INDEX lowered ((LOWER(note))); ALTER TABLE moved DROP INDE
 RENAME TABLE moved TO shop_other.arrived;
 ALTER TABLE gone ADD INDEX (n); DROP TABLE gone; ALTER TABLE emptied ADD INDEX (n); TRUNCATE TABLE emptied;
 ALTER TABLE rewritten MODIFY COLUMN n VARCHAR(10); ALTER TABLE narrowed MODIFY COLUMN n INT UNSIGNED;
+ALTER TABLE several MODIFY COLUMN n VARCHAR(10), ADD COLUMN extra INT;
 ALTER TABLE parts ADD INDEX by_n (n); ALTER TABLE swapped ADD INDEX by_n (n); ALTER TABLE parts EXCHANGE PARTITION a WITH TABLE swapped;
 INSERT INTO shop_other.arrived VALUES (21, 21, 'Later')
 """
@@ -56,7 +60,7 @@ INCOMPLETE = {
     "`PRIMARY` of `shop`.`parent`",
     "`of_parent` of `shop`.`child`",
     *(f"{index} of `shop_other`.`arrived`" for index in ("`by_n`", "`a``b`", "`lowered`")),
-    *(f"`by_n` of `shop`.`{table}`" for table in ("rewritten", "narrowed", "parts", "swapped")),
+    *(f"`by_n` of `shop`.`{table}`" for table in ("rewritten", "narrowed", "parts", "swapped", "several", "blocked")),
 }
 
 
@@ -80,41 +84,77 @@ class AcrossDdl(WithTikv):
         source.sql(TABLES)
         # RECOVER TABLE needs a safe point, which TiDB stores only in its first round of GC.
         source.sql("INSERT IGNORE INTO mysql.tidb (variable_name, variable_value) VALUES ('tikv_gc_safe_point', '20200101-00:00:00 +0000')")
-        guide.wait_for_schema_check()
+        self.wait_for_schema_check()
 
         # The restores begin here, whichever snapshots the coordinator takes later.
-        self.snapshot = f"local://{self.place.path('snapshot')}"
-        self.place.tikv_pitr("backup", "txn", "-u", source.pd, "-s", self.snapshot)
+        self.snapshot = self.take_snapshot("first")
 
         source.sql(LOGGED + ";" + LOGGED_THIS_TIME)
+        with self.assertRaisesRegex(Exception, "Cancelled DDL job"), self.waiting_job("ADD INDEX cancelled (n)") as job:
+            source.sql(f"ADMIN CANCEL DDL JOBS {job}")
         logged = contents(source), guide.client.now()
-        running = self.time_within_a_job()
+        with self.waiting_job("ADD COLUMN late INT"):
+            running = guide.client.now()
+        # Otherwise the next ingest could be recorded for a period that includes these times.
+        self.wait_for_schema_check()
 
+        with self.waiting_job("ADD INDEX by_n (n)"):
+            within_build = self.take_snapshot("within-build")
+        built = guide.client.now()
         with self.assertRaisesRegex(Failure, "Duplicate"):
             source.sql("ALTER TABLE shop.failed ADD UNIQUE INDEX (note)")
         source.sql(INGESTING)
         ingested = contents(source), definitions(source), guide.client.now()
-        guide.wait_for_schema_check()
+        self.wait_for_schema_check()
+
+        before_import = self.take_snapshot("before-import")
+        source.sql("IMPORT INTO shop.imported FROM (SELECT * FROM shop.parent) WITH disable_precheck")
+        imported = guide.client.now()
+        self.wait_for_schema_check()
+        with self.waiting_job("ADD INDEX by_id (id)"):
+            before_both = self.take_snapshot("before-both")
+            source.sql("IMPORT INTO shop.imported_too FROM (SELECT * FROM shop.parent) WITH disable_precheck")
+        both = guide.client.now()
+        self.wait_for_schema_check()
         guide.lose_source()
 
         self.check_logged(*logged)
         self.check_running(running, logged[1])
         self.check_ingested(*ingested)
 
-    def time_within_a_job(self) -> int:
-        """A job waits for the transactions that have used its table."""
+        self.snapshot = within_build
+        self.assertEqual(self.dry_run(built)["incomplete_indexes"], ["`by_n` of `shop`.`blocked`"])
+        with self.assertRaisesRegex(Failure, "is not proven"):
+            self.place.tikv_pitr("snapshot", "create", "--from-archive", "-s", guide.archive, "--at", built)
+
+        # TiDB refuses these imports during a log backup, unless its check is disabled. Only the counters of the stores show them.
+        for self.snapshot, at in (before_import, imported), (before_both, both):
+            self.assertIn("imported rows", self.restore(at, "--to", f"rocksdb:{self.place.path(str(at))}", code=23).stderr)
+
+    def wait_for_schema_check(self) -> None:
+        """Like that of the guide, which needs a full backup of BR."""
+        checked, files = self.guide.client.now() + (15_000 << 18), self.place.path("log/v1/global_checkpoint")
+        wait_until("the next check", 300, lambda: any(int.from_bytes(file.read_bytes(), "little") > checked for file in files.glob("*.ts")))
+
+    def take_snapshot(self, name: str) -> str:
+        url: str = self.archive(name)
+        self.place.tikv_pitr("backup", "txn", "-u", self.guide.source.pd, "-s", url)
+        return url
+
+    @contextlib.contextmanager
+    def waiting_job(self, change: str) -> Iterator[int]:
+        """A job waits for the transactions that have used its table. Yields its ID."""
         source = self.guide.source
-        with source.connect() as other, ThreadPoolExecutor(1) as pool:
-            source.sql("BEGIN; SELECT * FROM shop.blocked")
+        with source.connect() as holder, source.connect() as other, ThreadPoolExecutor(1) as pool:
+            holder.begin()
+            holder.cursor().execute("SELECT * FROM shop.blocked")
             try:
-                job = pool.submit(other.cursor().execute, "ALTER TABLE shop.blocked ADD COLUMN late INT")
-                with source.connect() as watcher:
-                    wait_until("the job runs", 300, lambda: watcher.cursor().execute("SELECT job_id FROM mysql.tidb_ddl_job"))
-                at: int = self.guide.client.now()
+                job = pool.submit(other.cursor().execute, f"ALTER TABLE shop.blocked {change}")
+                ((id,),) = wait_until("the job runs", 300, lambda: source.sql("SELECT job_id FROM mysql.tidb_ddl_job JOIN mysql.tidb_mdl_info USING (job_id)"))
+                yield id
             finally:
-                source.sql("COMMIT")
+                holder.commit()
             job.result()
-        return at
 
     def restore(self, at: int, *flags: str, code: int = 0) -> subprocess.CompletedProcess[str]:
         command = [str(TARGET / "tikv-pitr"), "restore", "point", "-s", self.guide.archive, "--snapshot", self.snapshot, "--at", str(at), *flags]
