@@ -205,8 +205,10 @@ impl Journal {
         self.store_current()?;
         for deleted in self.edits() {
             let deleted = deleted?;
-            let gone = deleted.before.as_deref();
-            let gone = gone.filter(|_| deleted.after.is_none());
+            let gone = deleted
+                .before
+                .as_deref()
+                .filter(|_| deleted.after.is_none());
             let Some(identity) = self.target(&deleted.key)?.identity(&deleted.key, gone)? else {
                 continue;
             };
@@ -226,6 +228,16 @@ impl Journal {
             let what = format!("{} is not the key of a row", hex::encode_upper(key));
             Failure::new(Code::UndecodableRecord, what)
         })
+    }
+
+    /// The tables that have edits.
+    pub fn edited_tables(&self) -> Result<Vec<&Table>, Failure> {
+        let mut tables = BTreeMap::new();
+        for edit in self.edits() {
+            let table = &self.target(&edit?.key)?.definition.table;
+            tables.insert(table.info.id, table);
+        }
+        Ok(tables.into_values().collect())
     }
 
     /// In the order of their keys.
