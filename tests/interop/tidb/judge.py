@@ -29,9 +29,12 @@ from interop.tidb.session import Column, Row, Session, Table, quoted
 
 T = TypeVar("T")
 SECONDS = 600
+# TiDB's catalog has lost the bytes of this table's default, so an export must refuse its rows.
+UNSUPPORTED = "not_utf8"
 SUFFIXES = {"BASE TABLE": "-schema.sql", "VIEW": "-schema-view.sql", "SEQUENCE": "-schema-sequence.sql"}
-# SHOW CREATE TABLE takes the counters from the cache of a server, and an export turns TTL off.
-VARYING = re.compile(rb" AUTO_INCREMENT=\d+| /\*T!\[auto_rand_base\] AUTO_RANDOM_BASE=\d+ \*/| /\*T!\[ttl\] TTL_ENABLE='\w+' \*/")
+# SHOW CREATE TABLE takes the counters from the cache of a server, and an export turns TTL off. `PARTITION BY NONE` appears during a
+# repartitioning, and is not valid SQL.
+VARYING = re.compile(rb"(?s)\nPARTITION BY NONE .*| AUTO_INCREMENT=\d+| /\*T!\[auto_rand_base\] AUTO_RANDOM_BASE=\d+ \*/| /\*T!\[ttl\] TTL_ENABLE='\w+' \*/")
 
 
 def comparable(column: Column, value: bytes | None) -> object:
@@ -79,11 +82,14 @@ def changes(before: dict[int, Row], after: dict[int, Row]) -> dict[int, str]:
 
 
 def answered(states: list[State]) -> Iterator[State]:
-    """SELECT refuses a table during its DROP, but an export still has it. The reference is then FLASHBACK, which recovers only the last drop."""
+    """The states for which TiDB has an answer."""
     recovered = {state.name: state.database for state in states if "FLASHBACK recovers" in state.label}
     for state in states:
-        if not re.match(r"DROP TABLE t, after [1-9]", state.label):
+        if state.database and UNSUPPORTED in state.database.tables:
+            yield from (dataclasses.replace(state, table=table) for table in state.database.tables)
+        elif not re.match(r"DROP (TABLE|VIEW|SEQUENCE) \w+, after [1-9]", state.label):
             yield state
+        # SELECT refuses a table during its DROP, but an export still has it. The reference is then FLASHBACK, which recovers only the last drop.
         elif not any(other.name == state.name and (other.at or 0) > (state.at or 0) and selected(other) for other in states if other.database):
             yield dataclasses.replace(state, database=recovered[state.name])
 
@@ -111,14 +117,14 @@ class Judge:
         command = [str(argument) for argument in (TARGET / "tikv-pitr", "tables", *arguments, *self.source, "--json")]
         done = subprocess.run(command, capture_output=True, timeout=SECONDS)
         if done.returncode != 0:
-            raise Failure(f"`tables {' '.join(map(str, arguments))}` ended with {done.returncode}: {(done.stderr + done.stdout).decode()[-600:]}")
+            raise Failure(f"`tables {' '.join(map(str, arguments))}` ended with {done.returncode}: {(done.stdout or done.stderr).decode().strip()[-600:]}")
         return [json.loads(line) for line in done.stdout.splitlines()]
 
     @contextlib.contextmanager
     def export(self, state: State, format: str) -> Iterator[tuple[Dump, list[Any]]]:
         with tempfile.TemporaryDirectory(prefix="tikv-pitr-export-") as folder:
-            name, at = quoted(state.name, *filter(None, [state.table])), ["--at", state.at] if state.at else []
-            report = self.tables("export", name, "--to", f"{folder}/out", "--format", format, *at)
+            at = ["--at", state.at] if state.at else []
+            report = self.tables("export", name_of(state), "--to", f"{folder}/out", "--format", format, *at)
             yield Dump(pathlib.Path(folder) / "out"), report
 
     def check_exports(self) -> None:
@@ -132,12 +138,12 @@ class Judge:
 
     def check_export(self, state: State, format: str) -> None:
         subject = f"{state.name} ({state.label}; {state.at}) as {format}"
-        if state.database is None:
+        if refusal := "PITR1550" if state.database is None else "PITR1551" if state.table == UNSUPPORTED else None:
             try:
                 with self.export(state, format):
-                    self.problems.append(f"{subject}: TiDB had no such database")
+                    self.problems.append(f"{subject}: it was not refused with {refusal}")
             except Failure as failure:
-                if "PITR1550" not in str(failure):
+                if refusal not in str(failure):
                     self.problems.append(f"{subject}: {failure}")
             return
         with self.checking(subject), self.export(state, format) as (dump, report):
@@ -156,7 +162,7 @@ class Judge:
                 listed = [(line["table"], line["kind"]) for line in self.tables("ls", quoted(state.name), "--at", state.at) if line["kind"] != "database"]
                 same("the tables", sorted((name, table.kind.split()[-1].lower()) for name, table in state.database.tables.items()), sorted(listed))
 
-        self.for_each((state for state in self.states if state.at and state.database and " steps" not in state.label), check)
+        self.for_each((state for state in self.states if state.at and state.database and not state.table and " steps" not in state.label), check)
         with self.checking("ls --deleted"):
             deleted = {(line["database"], line["table"]) for line in self.tables("ls", "--deleted")}
             same("the missing tables", set(), {(state.name, state.table) for state in self.states if not state.at} - deleted)
@@ -224,11 +230,12 @@ class Judge:
 
     def check_undo_of_every_type(self, port: int) -> None:
         """Undoes the UPDATE and DELETE statements that each table of the workload got, in the cluster that was recorded."""
-        for filled, changed in zip(self.states, self.states[1:], strict=False):
-            if (filled.label, changed.label) == ("filled", "changed") and filled.at:
+        ends = {state.name: state.at for state in self.states if state.label == "changed"}
+        for filled in self.states:
+            if filled.label == "filled" and filled.table != UNSUPPORTED:
                 with self.checking(f"undo in {filled.name}"), tempfile.TemporaryDirectory(prefix="tikv-pitr-undo-") as folder:
                     file = pathlib.Path(folder) / "undo.sql"
-                    total = self.tables("undo", quoted(filled.name), "--to", file, "--since", filled.at, "--until", changed.at)[-1]
+                    total = self.tables("undo", name_of(filled), "--to", file, "--since", filled.at, "--until", ends[filled.name])[-1]
                     same("the conflicts", 0, total["conflicts"])
                     with Session(port, "time_zone = '+05:00'") as session:
                         session.run(file.read_bytes())
@@ -238,7 +245,7 @@ class Judge:
         """Loads one state for each definition that the tables of a database had."""
         states: dict[str, dict[object, State]] = {}
         for state in self.states:
-            if state.database and state.label != "changed":
+            if state.database and state.label != "changed" and state.table != UNSUPPORTED:
                 definitions = tuple(VARYING.sub(b"", table.create) for table in selected(state).values())
                 states.setdefault(state.name, {}).setdefault((state.at is None, definitions), state)
 
@@ -259,11 +266,15 @@ class Judge:
             found = session.database(state.name)
         assert found and state.database
         same("CREATE DATABASE", state.database.create, found.create)
-        same("the tables", sorted(selected(state)), sorted(found.tables))
+        same("the tables", sorted(selected(state)), sorted(name for name in found.tables if state.table in (None, name)))
         for name, table in selected(state).items():
             with self.checking(f"{subject}, {name}"):
                 same_definition(table.create, found.tables[name].create)
                 same_rows(table.columns, table.rows, found.tables[name].rows)
+
+
+def name_of(state: State) -> str:
+    return quoted(state.name, *filter(None, [state.table]))
 
 
 def selected(state: State) -> dict[str, Table]:

@@ -5,9 +5,13 @@ use std::path::Path;
 
 use pitr_rows::catalog::{Counters, Database, Table};
 use pitr_rows::create;
+use pitr_rows::keys::split_row_key;
 use pitr_rows::row::Decoder;
 use pitr_rows::value::Value;
 use serde::Deserialize;
+
+/// The catalog is JSON, so it has lost the bytes of a default that is not UTF-8.
+const LOST_DEFAULT: &str = "defaults.not_utf8: filled";
 
 #[derive(Deserialize)]
 struct Case {
@@ -60,6 +64,7 @@ fn cases() -> Vec<Case> {
 fn assert_all(check: impl Fn(&Case) -> Result<(), String>) {
     let problems: Vec<_> = cases()
         .iter()
+        .filter(|case| case.label != LOST_DEFAULT)
         .filter_map(|case| Some(format!("{}: {}", case.label, check(case).err()?)))
         .collect();
     assert!(problems.is_empty(), "{}", problems.join("\n"));
@@ -99,6 +104,10 @@ fn check_rows(case: &Case) -> Result<(), String> {
     let mut found = Vec::new();
     for (key, value) in &case.pairs {
         let (key, value) = (hex::decode(key).unwrap(), hex::decode(value).unwrap());
+        let (physical_id, _) = split_row_key(&key).unwrap();
+        if !table.physical_ids().contains(&physical_id) {
+            continue;
+        }
         let row = decoder.decode(&key, &value).map_err(|it| it.to_string())?;
         let values: Vec<_> = row
             .iter()
@@ -124,7 +133,9 @@ fn lines(statement: &str) -> Vec<String> {
         let length = text[start..].find("*/").unwrap() + 2;
         text.replace_range(start..start + length, "");
     }
+    // TiDB shows this clause during a repartitioning. It is not valid SQL.
     text.lines()
+        .take_while(|line| !line.starts_with("PARTITION BY NONE"))
         .map(|line| {
             let words: Vec<_> = line.split(' ').filter(|word| !is_counter(word)).collect();
             words.join(" ")
@@ -150,6 +161,13 @@ fn rows_equal_those_of_select() {
 #[test]
 fn statements_equal_those_of_show_create() {
     assert_all(check_statements);
+}
+
+#[test]
+fn a_lost_default_is_refused() {
+    let case = cases().into_iter().find(|case| case.label == LOST_DEFAULT);
+    let problem = check_rows(&case.unwrap()).unwrap_err();
+    assert!(problem.ends_with("is not supported"), "{problem}");
 }
 
 #[test]
