@@ -109,13 +109,11 @@ class AcrossDdl(WithTikv):
 
         before_import = self.take_snapshot("before-import")
         source.sql("IMPORT INTO shop.imported FROM (SELECT * FROM shop.parent) WITH disable_precheck")
-        imported = guide.client.now()
-        self.wait_for_schema_check()
+        imported = self.wait_for_schema_check()
         with self.waiting_job("ADD INDEX by_id (id)"):
             before_both = self.take_snapshot("before-both")
             source.sql("IMPORT INTO shop.imported_too FROM (SELECT * FROM shop.parent) WITH disable_precheck")
-        both = guide.client.now()
-        self.wait_for_schema_check()
+        both = self.wait_for_schema_check()
         guide.lose_source()
 
         self.check_logged(*logged)
@@ -131,10 +129,12 @@ class AcrossDdl(WithTikv):
         for self.snapshot, at in (before_import, imported), (before_both, both):
             self.assertIn("imported rows", self.restore(at, "--to", f"rocksdb:{self.place.path(str(at))}", code=23).stderr)
 
-    def wait_for_schema_check(self) -> None:
-        """Like that of the guide, which needs a full backup of BR."""
-        checked, files = self.guide.client.now() + (15_000 << 18), self.place.path("log/v1/global_checkpoint")
+    def wait_for_schema_check(self) -> int:
+        """Returns a time after the check; before it, an ingest is only a warning. The guide's method needs a full backup of BR."""
+        checked: int = self.guide.client.now() + (15_000 << 18)
+        files = self.place.path("log/v1/global_checkpoint")
         wait_until("the next check", 300, lambda: any(int.from_bytes(file.read_bytes(), "little") > checked for file in files.glob("*.ts")))
+        return checked
 
     def take_snapshot(self, name: str) -> str:
         url: str = self.archive(name)
