@@ -21,7 +21,7 @@ class Sidecar(unittest.TestCase):
         self.assertGreater(len(self.judge.states), 50)
 
     def assert_no_difference(self) -> None:
-        self.assertFalse(self.judge.problems, "\n".join(["", *sorted(self.judge.problems)]))
+        self.assertEqual(len(self.judge.problems), 0, "\n".join(["", *sorted(self.judge.problems)]))
 
     def test_an_export_equals_select(self) -> None:
         self.judge.check_exports()

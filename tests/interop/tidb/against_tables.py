@@ -25,7 +25,8 @@ class Tables(WithTikv):
             judge.check_undo(session)
         judge.check_undo_of_every_type(port)
         judge.check_imports(port)
-        self.assertFalse(judge.problems, "\n".join([f"to check again without servers: python -m interop.tidb.judge {folder}", *sorted(judge.problems)]))
+        advice = f"to check again without servers: python -m interop.tidb.judge {folder}"
+        self.assertEqual(len(judge.problems), 0, "\n".join([advice, *sorted(judge.problems)]))
 
     def test_the_log_of_a_sidecar(self) -> None:
         self.judge("sidecar")

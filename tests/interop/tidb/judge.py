@@ -42,6 +42,8 @@ def comparable(column: Column, value: bytes | None) -> object:
     if value is not None and column.type in ("float", "double"):
         # No literal makes TiDB store a negative zero again.
         return struct.pack(column.type[0], float(value) + 0.0)
+    if value is not None and column.type == "vector" and value[:1] + value[-1:] == b"[]":
+        return tuple(struct.pack("f", float(element)) for element in value[1:-1].split(b",") if element)
     if value is not None and column.type == "vector":
         return tuple(struct.pack("f", float(element)) for element in value.strip(b"[]").split(b",") if element)
     return value
@@ -302,7 +304,12 @@ def same_rows(columns: list[Column], expected: Iterable[Row], found: Iterable[Ro
 
 
 def same_definition(expected: bytes, found: bytes) -> None:
-    ours, theirs = (VARYING.sub(b"", statement).split(b"\n") for statement in (found, expected))
+    def lines(statement: bytes) -> list[bytes]:
+        # TiDB adds parentheses to these expressions each time it runs its own statement.
+        plain = re.sub(rb"(CHECK|BY HASH) .*", lambda match: match[0].translate(None, b"()"), statement)
+        return VARYING.sub(b"", plain).split(b"\n")
+
+    ours, theirs = lines(found), lines(expected)
     if ours != theirs:
         missing, extra = [line for line in theirs if line not in ours], [line for line in ours if line not in theirs]
         raise Failure(f"the definition: TiDB {missing!r:.900}, found {extra!r:.900}")
