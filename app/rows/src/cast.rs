@@ -149,12 +149,21 @@ pub(crate) fn default_text(
     Ok(Some(text.into_bytes()))
 }
 
+/// The part of a default that TiDB uses, if replacement characters have made it longer than its column.
+pub(crate) fn truncated_default<'a>(column: &Column, text: &'a [u8]) -> Option<&'a [u8]> {
+    let field = &column.field_type;
+    let len = usize::try_from(field.length).ok()?;
+    let is_limited = matches!(field.code, code::CHAR | code::VARCHAR);
+    (is_limited && len < text.len() && column.has_lossy_default()).then(|| &text[..len])
+}
+
 /// The value of a default that is not an expression.
 pub(crate) fn default_value(column: &Column, kind: Kind, text: &[u8]) -> Result<Value<'static>> {
     let refuse = |why: &str| {
         let (text, name) = (String::from_utf8_lossy(text), column.name.as_str());
         Error::Unsupported(format!("the default {text:?} of column {name:?}{why}"))
     };
+    let text = truncated_default(column, text).unwrap_or(text);
     let value = cast(column, kind, text, Excess::Round).ok_or_else(|| refuse(""))?;
     let is_zero = matches!(&value, Value::DateTime(time) if time.pack() == 0);
     if column.field_type.code == code::TIMESTAMP && column.version == 0 && !is_zero {

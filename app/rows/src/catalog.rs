@@ -9,7 +9,9 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer};
 use serde_json::Value as Json;
 
+use crate::job::JobKind;
 use crate::keys::{Counter, MetaKey};
+use crate::kind::Kind;
 use crate::{Error, Result};
 
 /// Go writes an empty list as `null`.
@@ -208,7 +210,7 @@ impl Table {
         self.view.is_none() && self.sequence.is_none()
     }
 
-    /// The partitions that statements read. Empty if the table is not partitioned.
+    /// The partitions of the definition. Empty if the table is not partitioned.
     pub fn partitions(&self) -> &[Partition] {
         match &self.partition {
             Some(partitioning) if partitioning.enable => &partitioning.definitions,
@@ -216,8 +218,21 @@ impl Table {
         }
     }
 
-    /// The ids under which the rows are stored: those of the partitions, or that of the table. Empty without [`Self::has_rows`].
+    /// The ids under which `SELECT` finds the rows: those of the partitions, or that of the table. Empty without [`Self::has_rows`].
     pub fn physical_ids(&self) -> Vec<i64> {
+        let mut ids = self.writable_ids();
+        // The first step of `DROP PARTITION` hides partitions that are still defined. Other jobs read theirs until they replace them.
+        if let Some(partitioning) = &self.partition
+            && partitioning.ddl_action == Some(JobKind::DROP_TABLE_PARTITION)
+        {
+            let dropping = &partitioning.dropping_definitions;
+            ids.retain(|id| dropping.iter().all(|partition| partition.id != *id));
+        }
+        ids
+    }
+
+    /// [`Self::physical_ids`], and those of hidden partitions to which a server with the previous schema can still commit.
+    pub fn writable_ids(&self) -> Vec<i64> {
         match self.partitions() {
             _ if !self.has_rows() => Vec::new(),
             [] => vec![self.id],
@@ -409,6 +424,17 @@ impl Column {
         self.field_type.flag & 4096 != 0
     }
 
+    /// Returns whether a default of this binary column seems to have lost bytes. TiDB stores it as JSON, which replaces each byte that
+    /// is not UTF-8 with U+FFFD, and then uses the result.
+    pub fn has_lossy_default(&self) -> bool {
+        let is_lossy = |default: &Json| {
+            let text = default.as_str();
+            text.is_some_and(|text| text.contains(char::REPLACEMENT_CHARACTER))
+        };
+        matches!(Kind::of(self), Ok(Kind::Binary))
+            && (is_lossy(&self.origin_default) || is_lossy(&self.default))
+    }
+
     /// Returns whether it is `ON UPDATE CURRENT_TIMESTAMP`.
     pub fn is_on_update_now(&self) -> bool {
         self.field_type.flag & 8192 != 0
@@ -563,7 +589,7 @@ pub struct Partitioning {
     pub columns: Vec<Name>,
     /// It was declared as `KEY ()`.
     pub is_empty_columns: bool,
-    /// The partitions that statements read.
+    /// Its partitions: see [`Table::physical_ids`].
     #[serde(deserialize_with = "nullable")]
     pub definitions: Vec<Partition>,
     /// The partitions that a running job adds.
@@ -572,6 +598,8 @@ pub struct Partitioning {
     /// The partitions that a running job removes.
     #[serde(deserialize_with = "nullable")]
     pub dropping_definitions: Vec<Partition>,
+    /// The kind of that job.
+    pub ddl_action: Option<JobKind>,
 }
 
 /// One partition.

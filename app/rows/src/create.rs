@@ -4,7 +4,7 @@
 //! `CURRENT_TIMESTAMP` stays a string. Expressions are the SQL that TiDB has stored.
 //! Source: `pkg/executor/show.go`, `AppendPartitionInfo` in `pkg/ddl/partition.go`, `pkg/parser/types/field_type.go`.
 
-use crate::cast::{default_text, default_value};
+use crate::cast::{default_text, default_value, truncated_default};
 use crate::catalog::{
     Column, Counters, Database, ForeignKey, Index, Name, Partition, Partitioning, Placement,
     Sequence, Table, Ttl, View,
@@ -474,6 +474,10 @@ fn column_default(column: &Column, kind: Kind) -> Result<String> {
             Value::Bit(bits, _) => format!("b'{bits:b}'"),
             other => portable_literal(&other),
         },
+        // TiDB shows the whole text, but refuses it as too long.
+        _ if truncated_default(column, &bytes).is_some() => {
+            portable_literal(&default_value(column, kind, &bytes)?)
+        }
         _ => string(&text),
     };
     Ok(format!(" DEFAULT {default}"))

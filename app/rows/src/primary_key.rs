@@ -48,7 +48,7 @@ impl PrimaryKey {
     pub fn parse(table: &Table, texts: &[impl AsRef<str>]) -> Result<Self> {
         let decoder = Decoder::new(table)?;
         let keys = |handle: &[u8]| {
-            let ids = table.physical_ids().into_iter();
+            let ids = table.writable_ids().into_iter();
             Lookup::Keys(ids.map(|id| row_key(id, handle)).collect())
         };
         let positions = decoder.primary_key();

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use pitr_rows::catalog::{Counters, Database, Table};
+use pitr_rows::catalog::{Column, Counters, Database, Table};
 use pitr_rows::create;
 use pitr_rows::keys::split_row_key;
 use pitr_rows::row::Decoder;
@@ -64,7 +64,6 @@ fn cases() -> Vec<Case> {
 fn assert_all(check: impl Fn(&Case) -> Result<(), String>) {
     let problems: Vec<_> = cases()
         .iter()
-        .filter(|case| case.label != LOST_DEFAULT)
         .filter_map(|case| Some(format!("{}: {}", case.label, check(case).err()?)))
         .collect();
     assert!(problems.is_empty(), "{}", problems.join("\n"));
@@ -126,7 +125,13 @@ fn check_rows(case: &Case) -> Result<(), String> {
 /// The lines of a statement, without the counters of a server's cache. The escaping of backslashes and `TTL_ENABLE` differ on purpose.
 fn lines(statement: &str) -> Vec<String> {
     let is_counter = |word: &str| word.starts_with("AUTO_INCREMENT=");
+    // TiDB refuses two defaults as it shows them: a string without its quotes, and one that is too long for its column.
     let mut text = statement
+        .replace("DEFAULT 'CURRENT_TIMESTAMP'", "DEFAULT CURRENT_TIMESTAMP")
+        .replace(
+            "varbinary(4) DEFAULT '\u{fffd}\u{fffd}'",
+            "varbinary(4) DEFAULT x'efbfbdef'",
+        )
         .replace('\\', "")
         .replace("TTL_ENABLE='ON'", "TTL_ENABLE='OFF'");
     if let Some(start) = text.find(" /*T![auto_rand_base]") {
@@ -164,10 +169,21 @@ fn statements_equal_those_of_show_create() {
 }
 
 #[test]
-fn a_lost_default_is_refused() {
-    let case = cases().into_iter().find(|case| case.label == LOST_DEFAULT);
-    let problem = check_rows(&case.unwrap()).unwrap_err();
-    assert!(problem.ends_with("is not supported"), "{problem}");
+fn only_a_lost_default_is_reported() {
+    for case in cases() {
+        let is_lossy = case.table().columns.iter().any(Column::has_lossy_default);
+        assert_eq!(is_lossy, case.label == LOST_DEFAULT, "{}", case.label);
+    }
+}
+
+#[test]
+fn only_drop_partition_hides_a_partition_that_is_still_written() {
+    let mut hiding = cases();
+    hiding.retain(|case| case.table().physical_ids() != case.table().writable_ids());
+    assert!(!hiding.is_empty());
+    for Case { label, .. } in hiding {
+        assert!(label.contains("DROP PARTITION p0, after 1 of"), "{label}");
+    }
 }
 
 #[test]

@@ -71,6 +71,25 @@ impl Change {
 }
 
 impl Generation {
+    /// Its tables at its last time, by name, and those that are left out. A database has only what statements could use then. A named
+    /// table counts in any state, so that it can be read just before its record is deleted.
+    pub(super) fn tables<'a>(
+        &self,
+        records: &'a Records,
+    ) -> (Vec<&'a Version<Summary>>, Vec<&'a Version<Summary>>) {
+        let is_database = self.kind == Kind::Database;
+        let is_selected = |version: &&Version<Summary>| {
+            let is_named = is_database || version.value.id == self.id;
+            is_named && version.database == self.database_id && version.contains(self.last)
+        };
+        let versions = records.tables.values().flatten();
+        let mut selected: Vec<_> = versions.filter(is_selected).collect();
+        selected.sort_by(|left, right| left.value.name.cmp(&right.value.name));
+        selected
+            .into_iter()
+            .partition(|version| !is_database || version.value.is_public)
+    }
+
     fn is_lost(&self) -> bool {
         let change = self.ending.as_ref().map(|ending| &ending.change);
         matches!(change, Some(Change::Dropped | Change::Truncated))

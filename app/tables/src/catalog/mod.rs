@@ -211,13 +211,19 @@ impl Catalog {
         let Some(database) = self.records.database_at(id, at) else {
             return Err(self.not_found(Some(&generation.name)));
         };
-        let is_selected = |version: &&Version<Summary>| {
-            let is_named = generation.kind == Kind::Database || version.value.id == generation.id;
-            is_named && version.database == id && version.contains(at)
+        let (selected, hidden) = generation.tables(&self.records);
+        let mut completeness = if generation.kind == Kind::Database {
+            self.completeness(generation)
+        } else {
+            Judgement::default()
         };
-        let versions = self.records.tables.values().flatten();
-        let mut selected: Vec<_> = versions.filter(is_selected).collect();
-        selected.sort_by(|left, right| left.value.name.cmp(&right.value.name));
+        completeness.warnings.extend(hidden.iter().map(|version| {
+            let name = Name {
+                database: database.name.original.clone(),
+                table: Some(version.value.name.clone()),
+            };
+            format!("{name} is left out, because it was being created or dropped at that time; export it by its name")
+        }));
         let definitions = self.definitions(&selected).await?.into_iter();
         let table = |info| Table {
             database: database.clone(),
@@ -235,11 +241,7 @@ impl Catalog {
                     ending.change.as_str()
                 )
             }),
-            completeness: if generation.kind == Kind::Database {
-                self.completeness(generation)
-            } else {
-                Judgement::default()
-            },
+            completeness,
         })
     }
 

@@ -112,6 +112,8 @@ pub(super) struct Summary {
     pub id: i64,
     pub name: String,
     pub kind: Kind,
+    /// `false` while it is being created or dropped.
+    pub is_public: bool,
     pub physical_ids: Vec<i64>,
     pub partitions: usize,
     /// A column change is rewriting the rows.
@@ -132,6 +134,7 @@ impl Summary {
             id: table.id,
             name: table.name.original.clone(),
             kind,
+            is_public: table.state.is_public(),
             physical_ids: table.physical_ids(),
             partitions: table.partitions().len(),
             is_rewritten: names.any(|name| name.starts_with(REWRITTEN_COLUMN)),

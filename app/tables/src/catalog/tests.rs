@@ -158,6 +158,26 @@ fn a_dropped_table_is_read_until_its_record_is_deleted_even_if_its_name_is_used_
 }
 
 #[test]
+fn a_table_that_is_not_public_is_selected_only_by_its_name() {
+    let mut history = History::with_shop();
+    history.put(20, table(4, "items"));
+    history.put(20, table(5, "orders"));
+    let mut dropping = table(5, "orders");
+    dropping["state"] = json!(2);
+    history.put(200, dropping);
+
+    let records = history.read_into(Records::new(SNAPSHOT, false)).unwrap();
+    let all = Generations::of(&records, [SNAPSHOT, END]);
+    let ids = |name: &str| -> [Vec<i64>; 2] {
+        let generation = all.to_export(&name.parse().unwrap()).unwrap();
+        let (selected, hidden) = generation.tables(&records);
+        [selected, hidden].map(|versions| versions.iter().map(|it| it.value.id).collect())
+    };
+    assert_eq!(ids("shop"), [vec![4], vec![5]]);
+    assert_eq!(ids("shop.orders"), [vec![5], vec![]]);
+}
+
+#[test]
 fn a_new_id_is_a_loss_only_after_a_truncation() {
     for (kind, expected) in [
         (Some(JobKind::TRUNCATE_TABLE), "shop.t 5 199 truncated 210"),

@@ -145,7 +145,7 @@ impl Definitions {
     ) -> Result<Self, Failure> {
         let mut all = Vec::new();
         for (from, table) in tables {
-            let mut ids = table.info.physical_ids();
+            let mut ids = table.info.writable_ids();
             ids.sort_unstable();
             all.push((from, ids, Definition::of(table)?));
         }

@@ -76,6 +76,20 @@ pub struct Exported {
     pub doubt: Option<Failure>,
 }
 
+fn lossy_defaults(table: &Table) -> Vec<String> {
+    let columns = table.info.visible_columns().into_iter();
+    let lossy = columns.filter(|column| column.has_lossy_default());
+    lossy
+        .map(|column| {
+            format!(
+                "the default of column {:?} of {} has U+FFFD, which TiDB stores instead of bytes that are not UTF-8; the export has the values that TiDB returned",
+                column.name.as_str(),
+                table.name()
+            )
+        })
+        .collect()
+}
+
 /// Writes the selected tables into a directory. After a failure, the directory has no file of the export.
 pub async fn run(
     catalog: &Catalog,
@@ -114,6 +128,7 @@ pub async fn run(
     for ((table, schemas), data) in selected.tables.iter().zip(schemas).zip(data_files) {
         let names = FileNames::of_table(&table.database, &table.info);
         exported.warnings.extend(warnings_of(table, &names, &data));
+        exported.warnings.extend(lossy_defaults(table));
 
         let mut files = Vec::new();
         for (suffix, text) in schemas {

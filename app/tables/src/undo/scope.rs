@@ -39,6 +39,12 @@ pub(super) async fn select(
         let generations = catalog.generations(Some(name))?.into_iter();
         let lost = generations.filter(|it| it.kind == Kind::Table && !tables.contains_key(&it.id));
         for generation in lost {
+            if generation.ending.is_none() {
+                warnings.push(format!(
+                    "{} is left out, because it was being created or dropped at the end of the archive",
+                    generation.name
+                ));
+            }
             let Some(ending) = generation.ending.as_ref().filter(|it| it.at > since) else {
                 continue;
             };
