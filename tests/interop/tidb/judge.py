@@ -29,8 +29,6 @@ from interop.tidb.session import Column, Row, Session, Table, quoted
 
 T = TypeVar("T")
 SECONDS = 600
-# TiDB's catalog has lost the bytes of this table's default, so an export must refuse its rows.
-UNSUPPORTED = "not_utf8"
 SUFFIXES = {"BASE TABLE": "-schema.sql", "VIEW": "-schema-view.sql", "SEQUENCE": "-schema-sequence.sql"}
 # SHOW CREATE TABLE takes the counters from the cache of a server, and an export turns TTL off. `PARTITION BY NONE` appears during a
 # repartitioning, and is not valid SQL.
@@ -87,13 +85,11 @@ def answered(states: list[State]) -> Iterator[State]:
     """The states for which TiDB has an answer."""
     recovered = {state.name: state.database for state in states if "FLASHBACK recovers" in state.label}
     for state in states:
-        if state.database and UNSUPPORTED in state.database.tables:
-            yield from (dataclasses.replace(state, table=table) for table in state.database.tables)
-        elif not re.match(r"DROP (TABLE|VIEW|SEQUENCE) \w+, after [1-9]", state.label):
+        if not re.match(r"DROP TABLE t, after [1-9]", state.label):
             yield state
-        # SELECT refuses a table during its DROP, but an export still has it. The reference is then FLASHBACK, which recovers only the last drop.
+        # SELECT refuses a table during its DROP, but it is still exported by name. The reference is then FLASHBACK, which recovers only the last drop.
         elif not any(other.name == state.name and (other.at or 0) > (state.at or 0) and selected(other) for other in states if other.database):
-            yield dataclasses.replace(state, database=recovered[state.name])
+            yield dataclasses.replace(state, database=recovered[state.name], table="t")
 
 
 class Judge:
@@ -140,12 +136,12 @@ class Judge:
 
     def check_export(self, state: State, format: str) -> None:
         subject = f"{state.name} ({state.label}; {state.at}) as {format}"
-        if refusal := "PITR1550" if state.database is None else "PITR1551" if state.table == UNSUPPORTED else None:
+        if state.database is None:
             try:
                 with self.export(state, format):
-                    self.problems.append(f"{subject}: it was not refused with {refusal}")
+                    self.problems.append(f"{subject}: TiDB had no such database")
             except Failure as failure:
-                if refusal not in str(failure):
+                if "PITR1550" not in str(failure):
                     self.problems.append(f"{subject}: {failure}")
             return
         with self.checking(subject), self.export(state, format) as (dump, report):
@@ -234,7 +230,7 @@ class Judge:
         """Undoes the UPDATE and DELETE statements that each table of the workload got, in the cluster that was recorded."""
         ends = {state.name: state.at for state in self.states if state.label == "changed"}
         for filled in self.states:
-            if filled.label == "filled" and filled.table != UNSUPPORTED:
+            if filled.label == "filled":
                 with self.checking(f"undo in {filled.name}"), tempfile.TemporaryDirectory(prefix="tikv-pitr-undo-") as folder:
                     file = pathlib.Path(folder) / "undo.sql"
                     total = self.tables("undo", name_of(filled), "--to", file, "--since", filled.at, "--until", ends[filled.name])[-1]
@@ -247,7 +243,7 @@ class Judge:
         """Loads one state for each definition that the tables of a database had."""
         states: dict[str, dict[object, State]] = {}
         for state in self.states:
-            if state.database and state.label != "changed" and state.table != UNSUPPORTED:
+            if state.database and state.label != "changed":
                 definitions = tuple(VARYING.sub(b"", table.create) for table in selected(state).values())
                 states.setdefault(state.name, {}).setdefault((state.at is None, definitions), state)
 
