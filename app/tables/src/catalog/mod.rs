@@ -19,7 +19,7 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use pitr_failure::{Code, Failure};
+use pitr_failure::{Code, Exit, Failure};
 use pitr_format::{Ts, tidb_keys};
 use pitr_foundation::plural::counted;
 use pitr_foundation::time;
@@ -46,6 +46,7 @@ const MAX_NAMED_IDS: usize = 10;
 /// See the module.
 pub struct Catalog {
     source: Source,
+    options: Options,
     period: [Ts; 2],
     data: Option<Arc<PastData>>,
     job_data: Option<Arc<PastData>>,
@@ -83,6 +84,7 @@ impl Catalog {
         }
         Ok(Catalog {
             source,
+            options: options.clone(),
             period,
             data,
             job_data: opened.jobs,
@@ -371,14 +373,25 @@ impl Catalog {
         backup: &TableBackup,
     ) -> Result<BTreeSet<i64>, Failure> {
         let (backed_up, mut ids) = (backup.physical_ids().await?, BTreeSet::new());
+        let mut later = None;
         for table in tables {
             for id in table.info.physical_ids() {
                 if backed_up.contains(&id) {
                     continue;
                 }
-                if !new_ids::is_new(&self.records, id, backup.ts()) {
+                let mut is_new = new_ids::is_new(&self.records, id, backup.ts());
+                if !is_new {
+                    // A job publishes an id before it ends, and only its end is recorded.
+                    let records = match &mut later {
+                        Some(records) => records,
+                        unread => unread.insert(self.records_until_latest(backup).await?),
+                    };
+                    is_new = (records.as_ref())
+                        .is_some_and(|records| new_ids::is_new(records, id, backup.ts()));
+                }
+                if !is_new {
                     let what = format!(
-                        "the backup does not contain {} (physical id {id}), and no DDL job after the backup has created it",
+                        "the backup does not contain {} (physical id {id}), and no DDL job that ended after the backup has created it",
                         table.name()
                     );
                     return Err(Failure::new(Code::RowsNotInBackup, what).at(backup.uri()));
@@ -387,6 +400,16 @@ impl Catalog {
             }
         }
         Ok(ids)
+    }
+
+    /// The records from a backup to the end of the log. `None` if the log cannot be read that far.
+    async fn records_until_latest(&self, backup: &TableBackup) -> Result<Option<Records>, Failure> {
+        let opening = self.source.open_until_latest(backup.ts(), &self.options);
+        match Box::pin(opening).await {
+            Ok(opened) => read_records(&opened).await.map(Some),
+            Err(failure) if failure.exit() == Exit::TryAgain => Err(failure),
+            Err(_) => Ok(None),
+        }
     }
 
     /// Describes a job in the part of the log that is read, whose changes of these tables may not be in it.

@@ -124,6 +124,21 @@ impl Source {
         Ok(opened)
     }
 
+    /// Opens the period from `from` to the end of the archive, whatever the time of this source is.
+    pub(super) async fn open_until_latest(
+        &self,
+        from: Ts,
+        options: &Options,
+    ) -> Result<Opened, Failure> {
+        let mut latest = self.clone();
+        match &mut latest {
+            Source::Log(source) => source.when.point = None,
+            Source::Br { when, .. } => when.point = None,
+        }
+        let end = latest.bounds(false).await?.end;
+        latest.open_period([from, end], options).await
+    }
+
     async fn bounds(&self, needs_starts: bool) -> Result<Bounds, Failure> {
         match self {
             Source::Log(source) => log_bounds(source, needs_starts).await,
