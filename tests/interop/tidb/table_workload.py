@@ -159,7 +159,7 @@ class Workload:
                     row = next(row_ids)
                     writer = writers[row % len(writers)]
                     writer.run("BEGIN")
-                    with ignoring(NO_SUCH_TABLE, UNFIT_FOR_NEW_TYPE):
+                    with ignoring(NO_SUCH_TABLE, UNFIT_FOR_NEW_TYPE, SCHEMA_CHANGED):
                         writer.run(f"INSERT INTO {database}.t (id, n) VALUES ({row}, 0)", f"UPDATE {database}.t SET n = {row} WHERE id = {row % 3 * 3 + 1}")
                         writer.run(f"DELETE FROM {database}.t WHERE id BETWEEN 10 AND {row - 3}")
                     job = job or pool.submit(ddl.run, statement.removeprefix("!"))
