@@ -139,6 +139,8 @@ class Runner(unittest.TestCase):
     def test_every_python_module_with_tests_is_in_a_tier(self) -> None:
         tests = python_tests.TESTS
         found = {*tests.glob(python_tests.TEST_MODULES), *tests.glob(python_tests.INTEROP_MODULES)}
+        # `make release-check` runs these.
+        found.update(tests.glob("shipped/*.py"))
         others = {path.name for path in tests.rglob("*.py") if path not in found and "    def test_" in path.read_text()}
         # Its tests are a mixin for two peers.
         self.assertEqual(others, {"living_volume.py"})

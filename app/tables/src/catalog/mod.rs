@@ -13,8 +13,6 @@ mod new_ids;
 mod omitted;
 mod records;
 mod source;
-#[cfg(test)]
-mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -537,3 +535,6 @@ fn describe_flashback(job: &DdlJob) -> String {
 fn parse_table(json: &[u8]) -> Result<catalog::Table, Failure> {
     catalog::Table::parse(json).map_err(|error| decoding_failure(&error))
 }
+
+#[cfg(test)]
+mod tests;

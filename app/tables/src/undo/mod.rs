@@ -17,8 +17,6 @@ mod order;
 mod scope;
 mod script;
 mod statements;
-#[cfg(test)]
-mod tests;
 mod unique_keys;
 
 use std::path::PathBuf;
@@ -184,3 +182,6 @@ fn nothing_to_undo(period: [Ts; 2]) -> Failure {
     let what = format!("no row of these tables differs between {since} and {until}");
     Failure::new(Code::NoChangedRows, what)
 }
+
+#[cfg(test)]
+mod tests;
