@@ -8,25 +8,34 @@ import unittest
 
 from harness.workplace import ROOT, TARGET
 
-DAMAGED_ARCHIVE = 20
+DAMAGED_ARCHIVE, UNVERIFIED = 20, 23
 
 
-class Export(unittest.TestCase):
+class Recorded(unittest.TestCase):
+    kind = "sidecar"
+
     def setUp(self) -> None:
         folder = tempfile.TemporaryDirectory(prefix="tikv-pitr-export-")
         self.addCleanup(folder.cleanup)
         self.folder = pathlib.Path(folder.name)
-        with tarfile.open(ROOT / "tests/golden/tidb/sidecar.tar.xz") as packed:
+        with tarfile.open(ROOT / f"tests/golden/tidb/{self.kind}.tar.xz") as packed:
             packed.extractall(self.folder)
-        self.log, self.runs = self.folder / "sidecar/log", 0
+        self.log, self.runs = self.folder / self.kind / "log", 0
 
-    def export(self, name: str) -> tuple[int, str, dict[str, bytes]]:
+    def export(self, name: str, *flags: str) -> tuple[int, str, dict[str, bytes]]:
         """Returns the exit code, the messages and the files."""
         self.runs += 1
         to = self.folder / f"export-{self.runs}"
-        command = [str(TARGET / "tikv-pitr"), "tables", "export", name, "--to", str(to), "-s", f"local://{self.log}"]
+        command = [str(TARGET / "tikv-pitr"), "tables", "export", name, "--to", str(to), "-s", f"local://{self.log}", *flags]
         done = subprocess.run(command, capture_output=True, text=True, timeout=600)
         return done.returncode, done.stderr, {file.name: file.read_bytes() for file in to.rglob("*") if file.is_file()}
+
+
+class Export(Recorded):
+    def test_a_table_that_was_not_dropped_gets_a_note_with_the_start_of_the_search(self) -> None:
+        code, messages, _ = self.export("types.vectors")
+        self.assertEqual(code, 0, messages)
+        self.assertIn("was not dropped or truncated since", messages)
 
     def test_json_values_that_lose_their_types_are_reported(self) -> None:
         code, messages, _ = self.export("types.documents")
@@ -50,6 +59,37 @@ class Export(unittest.TestCase):
                 self.assertIn((code, files), [(0, expected), (DAMAGED_ARCHIVE, {})], messages)
             refusals += code != 0
         self.assertGreater(refusals, 0)
+
+
+class StockBr(Recorded):
+    kind = "stock-br"
+
+    def export_with_backup(self, name: str) -> tuple[int, str, dict[str, bytes]]:
+        code, messages, files = self.export(name, "--snapshot", f"local://{self.log.parent / 'full'}")
+        return code, messages, {name: content for name, content in files.items() if name != "metadata"}
+
+    def test_without_a_meta_the_export_is_unchanged_or_fails(self) -> None:
+        for name in "shop", "ddl_drop_table.t":
+            code, messages, expected = self.export_with_backup(name)
+            self.assertEqual(code, 0, messages)
+            codes = []
+            for file in sorted(self.log.glob("v1/backupmeta/*")):
+                hidden = file.rename(self.folder / "hidden")
+                code, messages, files = self.export_with_backup(name)
+                hidden.rename(file)
+                with self.subTest(name=name, file=file.name):
+                    self.assertTrue(code != 0 or files == expected, messages)
+                codes.append(code)
+            self.assertIn(UNVERIFIED, codes)
+
+    def test_a_changed_time_of_the_backup_is_damage(self) -> None:
+        file = self.log.parent / "full/backupmeta"
+        content = bytearray(file.read_bytes())
+        # A byte in the middle of `end_version`, which moves the time within the log.
+        content[23] ^= 1
+        file.write_bytes(content)
+        code, messages, files = self.export_with_backup("types")
+        self.assertEqual((code, files), (DAMAGED_ARCHIVE, {}), messages)
 
 
 if __name__ == "__main__":

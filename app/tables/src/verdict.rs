@@ -43,11 +43,21 @@ impl Judgement {
     fn of(state: &CheckedState, counts: impl Fn(&Gap) -> bool) -> Self {
         let findings = state.verdict().map(|verdict| &verdict.findings);
         let counted = findings.into_iter().flatten();
-        Self::new(
+        let uri = &state.slices.uri;
+        let mut judgement = Self::new(
             state.warnings(),
             counted.filter(|(_, gap)| counts(gap)),
-            &state.slices.uri,
-        )
+            uri,
+        );
+        // The log of stock BR always lacks a proof, so a warning would not distinguish this evidence of a loss.
+        if let Some(log) = state.log_without_meta() {
+            let what = format!("a meta is probably lost: no meta refers to the log file {log}");
+            let doubt = Failure::new(Code::RowsNotVerified, what).at(uri).action(
+                "copy the missing file of `v1/backupmeta` back, or specify a later full backup",
+            );
+            judgement.doubt.get_or_insert(doubt);
+        }
+        judgement
     }
 
     fn new<'a>(

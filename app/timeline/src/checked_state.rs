@@ -325,6 +325,12 @@ impl CheckedState {
         log.is_some_and(|log| log.completeness.uncaptured().is_some())
     }
 
+    /// A log file of its period that no meta refers to, which shows that a meta is lost.
+    pub fn log_without_meta(&self) -> Option<&String> {
+        let log = self.log.as_ref();
+        log?.completeness.logs_without_meta.first()
+    }
+
     /// Whether its snapshot was found to be damaged before.
     pub fn is_snapshot_in_doubt(&self) -> bool {
         let origin = self.origin.as_ref();

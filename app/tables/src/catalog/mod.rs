@@ -195,8 +195,18 @@ impl Catalog {
     /// What a name referred to just before it was last dropped or truncated. If it never was, at its last time in the period.
     pub async fn select(&self, name: &Name) -> Result<Selected, Failure> {
         let generation = self.generations.to_export(name);
-        self.load(generation.ok_or_else(|| self.not_found(Some(name)))?)
-            .await
+        let generation = generation.ok_or_else(|| self.not_found(Some(name)))?;
+        let mut selected = self.load(generation).await?;
+        let [start, end] = self.period;
+        // Retention may have deleted the time of the statement that the user has in mind.
+        if selected.note.is_none() && start < end {
+            selected.note = Some(format!(
+                "{} is read at the latest time: it was not dropped or truncated since {}, where the search begins",
+                generation.name,
+                time::line(start)
+            ));
+        }
+        Ok(selected)
     }
 
     /// What last had a name, at the last time in the period at which it existed under any name.

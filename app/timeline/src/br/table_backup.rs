@@ -174,6 +174,11 @@ impl TableBackup {
 
         let (mut wanted, mut all) = (Vec::new(), Some(Vec::new()));
         let walking = self.walk(|mut file: File| {
+            // `backupmeta` has no checksum, and a wrong time would skip a part of the log.
+            if file.end_version != 0 && file.end_version != self.ts.get() {
+                let what = "the time of the backup differs from that of its files";
+                return Err(self.damaged(&self.meta.path, what));
+            }
             file.table_metas = Vec::new();
             if is_wanted(&file) {
                 wanted.push(file.clone());
