@@ -194,8 +194,9 @@ impl Catalog {
 
     /// What a name referred to just before it was last dropped or truncated. If it never was, at its last time in the period.
     pub async fn select(&self, name: &Name) -> Result<Selected, Failure> {
-        let generation = self.generations.to_export(name);
-        let generation = generation.ok_or_else(|| self.not_found(Some(name)))?;
+        let Some(generation) = self.generations.to_export(name) else {
+            return Err(self.not_found(Some(name)));
+        };
         let mut selected = self.load(generation).await?;
         let [start, end] = self.period;
         // Retention may have deleted the time of the statement that the user has in mind.
