@@ -118,7 +118,7 @@ class AcrossDdl(WithTikv):
 
         self.check_logged(*logged)
         self.check_running(running, logged[1])
-        self.check_ingested(*ingested)
+        self.check_ingested(*ingested, has_sidecar)
 
         self.snapshot = within_build
         self.assertEqual(self.dry_run(built)["incomplete_indexes"], ["`by_n` of `shop`.`blocked`"])
@@ -185,7 +185,7 @@ class AcrossDdl(WithTikv):
         self.assertEqual(self.dry_run(before), {"incomplete_indexes": [], "repair_sql": [], "running_jobs": [], "doubts": []})
         self.assertIn("ADD COLUMN late", self.restore(at, "--to", f"rocksdb:{self.place.path('running')}", code=23).stderr)
 
-    def check_ingested(self, expected: dict[str, Any], expected_definitions: dict[str, list[str]], at: int) -> None:
+    def check_ingested(self, expected: dict[str, Any], expected_definitions: dict[str, list[str]], at: int, has_sidecar: bool) -> None:
         report = self.dry_run(at)
         self.assertEqual((set(report["incomplete_indexes"]), report["doubts"]), (INCOMPLETE, []))
 
@@ -193,8 +193,11 @@ class AcrossDdl(WithTikv):
         restored = self.restore(at, "-u", target.pd, code=23)
         self.assertIn("PITR1529", restored.stderr)
         self.assertIn("\n".join(report["repair_sql"]), restored.stdout)
-        with self.assertRaisesRegex(Failure, "inconsisten"):
-            target.start_tidb().sql("ADMIN CHECK TABLE shop.parent")
+        target.start_tidb()
+        # A sidecar may find ingested entries when it scans a region, so only the log of TiKV is sure to lack them.
+        if not has_sidecar:
+            with self.assertRaisesRegex(Failure, "inconsisten"):
+                target.sql("ADMIN CHECK TABLE shop.parent")
 
         with target.connect() as connection:
             for statement in report["repair_sql"]:
