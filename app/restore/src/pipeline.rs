@@ -536,7 +536,10 @@ impl Restored {
             return Ok(());
         };
         let what = format!("restored, but {}", missing.what);
-        if missing.code == Code::TidbNotVerified {
+        if matches!(
+            missing.code,
+            Code::TidbNotVerified | Code::RestoredAroundGaps
+        ) {
             return Err(Failure { what, ..missing });
         }
         Err(Failure::new(Code::RestoredAroundGaps, what).at(missing.place))

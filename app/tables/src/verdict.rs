@@ -49,12 +49,10 @@ impl Judgement {
             counted.filter(|(_, gap)| counts(gap)),
             uri,
         );
-        // The log of stock BR always lacks a proof, so a warning would not distinguish this evidence of a loss.
-        if let Some(log) = state.log_without_meta() {
-            let what = format!("a meta is probably lost: no meta refers to the log file {log}");
-            let doubt = Failure::new(Code::RowsNotVerified, what).at(uri).action(
-                "copy the missing file of `v1/backupmeta` back, or specify a later full backup",
-            );
+        if let Some(lost) = state.lost_meta() {
+            let doubt = Failure::new(Code::RowsNotVerified, lost.what)
+                .at(uri)
+                .action(lost.action);
             judgement.doubt.get_or_insert(doubt);
         }
         judgement

@@ -221,8 +221,13 @@ impl CheckedState {
         })
     }
 
-    /// Why the restored data is not verified: a gap or a doubtful snapshot that was accepted, or a change past the log that was not.
+    /// Why the restored data is not verified: [`CheckedState::known_missing_changes`] or [`CheckedState::lost_meta`].
     pub fn missing_changes(&self) -> Option<Failure> {
+        self.known_missing_changes().or_else(|| self.lost_meta())
+    }
+
+    /// A gap or a doubtful snapshot that was accepted, or a change past the log that was not.
+    pub fn known_missing_changes(&self) -> Option<Failure> {
         self.missing_changes_except(|_| false)
     }
 
@@ -232,7 +237,9 @@ impl CheckedState {
             return self.missing_changes();
         };
         let missing = self.missing_changes_except(|gap| ddl.explains(gap));
-        missing.or_else(|| Some(ddl.failure()?.at(&self.slices.uri)))
+        missing
+            .or_else(|| self.lost_meta())
+            .or_else(|| Some(ddl.failure()?.at(&self.slices.uri)))
     }
 
     /// The result of [`CheckedState::examine_ddl`]; `None` before that, and without TiDB.
@@ -325,10 +332,9 @@ impl CheckedState {
         log.is_some_and(|log| log.completeness.uncaptured().is_some())
     }
 
-    /// A log file of its period that no meta refers to, which shows that a meta is lost.
-    pub fn log_without_meta(&self) -> Option<&String> {
-        let log = self.log.as_ref();
-        log?.completeness.logs_without_meta.first()
+    /// The failure for a log file of its period that no meta refers to, if `serve` has never supervised the log.
+    pub fn lost_meta(&self) -> Option<Failure> {
+        self.log.as_ref()?.completeness.lost_meta()
     }
 
     /// Whether its snapshot was found to be damaged before.

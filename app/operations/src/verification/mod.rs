@@ -184,7 +184,7 @@ async fn check(
         None => running.await?,
     };
     if live.is_none()
-        && let Some(missing) = plan.missing_changes()
+        && let Some(missing) = plan.known_missing_changes()
     {
         return Err(missing
             .effect("a restore to this point in time would differ from the cluster")
@@ -192,6 +192,11 @@ async fn check(
                 command!["gaps", Archive],
                 " shows the times that can be restored"
             ]));
+    }
+    if live.is_none()
+        && let Some(lost) = plan.lost_meta()
+    {
+        return Err(lost.effect("a restore to this point in time may differ from the cluster"));
     }
     // `verify restore` may have drawn a time before the first write, which is no failure.
     if live.is_some_and(|live| !live.is_audit()) && report.expected_scan.count() == 0 {

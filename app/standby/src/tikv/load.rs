@@ -53,14 +53,19 @@ pub(super) async fn restore(
         Err(failure) if failure.code == Code::NothingToRestore => return Ok(None),
         restored => restored?,
     };
+    // A standby follows a running job, but a recorded change needs a snapshot. Another load would not recover a lost meta, so the
+    // promotion reports that.
+    let missing = restored.plan.known_missing_changes();
+    let needs_reload = |problem: &Failure| match problem.code {
+        Code::TidbNotVerified => false,
+        Code::RestoredAroundGaps => missing.is_some(),
+        _ => true,
+    };
+    let problem = restored.problem.clone().filter(needs_reload);
     Ok(Some(Loaded {
         keys: restored.log_report().map_or(0, |report| report.keys),
         volumes: restored.written.volumes.into_iter().collect(),
-        problem: restored
-            .problem
-            .filter(|problem| problem.code != Code::TidbNotVerified)
-            // A standby follows a running job, but a recorded change needs a snapshot.
-            .or_else(|| restored.plan.missing_changes()),
+        problem: problem.or(missing),
         state: restored.plan,
     }))
 }

@@ -7,7 +7,7 @@ use pitr_archive::coverage::{Coverage, Proof, Stretch};
 use pitr_archive::inventory::gaps::of_stretch;
 use pitr_archive::verdict::{self, Cause, Facts, Gap, Grade, Origin};
 use pitr_archive::{Archive, Damage, strays};
-use pitr_failure::Failure;
+use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
 use pitr_format::finding::FindingKind;
 use pitr_format::object_name::BACKUP_META;
@@ -20,6 +20,9 @@ pub use self::refusal::describe_damage;
 use crate::archive::oldest_change;
 use crate::doubts;
 use crate::recovery_window::{ArchiveFacts, DamagedSnapshot};
+
+/// TiKV takes the time in the name of a meta before it closes the files of that flush, so their records may be later.
+const FLUSH_MARGIN_MS: u64 = 60 * 1000;
 
 /// The verdict on an archive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, JsonSchema)]
@@ -67,6 +70,8 @@ pub struct Completeness {
     pub logs_without_meta: Vec<String>,
     /// The gaps that affect the restore.
     pub findings: verdict::Verdict,
+    /// Whether `serve` has ever claimed or sealed the log.
+    is_supervised: bool,
     /// The gap that makes the restore impossible.
     refusal: Option<Gap>,
     /// The newest snapshot, if none is usable and the log holds only changes.
@@ -102,9 +107,7 @@ impl Completeness {
         for interval in &mut unproven {
             interval.reason = Some(doubts::why_unproven(archive, interval.times()));
         }
-        let unsealed: Vec<_> = unproven.iter().map(Interval::times).collect();
-        let mut logs_without_meta = strays::logs_without_meta(archive, &unsealed).await?;
-        logs_without_meta.retain(|log| oldest_change(log).is_none_or(|oldest| oldest > first.at));
+        let logs_without_meta = find_logs_without_meta(archive, &unproven, first.at).await?;
 
         for stretch in &uncaptured {
             let gap = of_stretch(stretch, Cause::Uncaptured);
@@ -136,6 +139,7 @@ impl Completeness {
             unproven,
             damage,
             logs_without_meta,
+            is_supervised: is_supervised(archive),
             refusal: refusing_gap(&findings, coverage.start, until),
             findings,
             unusable_snapshot: None,
@@ -170,6 +174,7 @@ impl Completeness {
                 .collect(),
             damage,
             logs_without_meta: Vec::new(),
+            is_supervised: is_supervised(archive),
             refusal: refusing_gap(&findings, Some(at), at),
             findings,
             unusable_snapshot: None,
@@ -258,6 +263,47 @@ impl Completeness {
         }
         Some(why)
     }
+
+    /// The failure for a log file without a meta, if `serve` has never supervised the log.
+    ///
+    /// Such a log is never proven, so a warning would not distinguish this evidence of a loss. Under `serve`, chains and seals find a
+    /// lost meta, and the usual cause is a store that was killed during a flush. Other stores then log its changes again, which the
+    /// names of their metas do not show.
+    pub(crate) fn lost_meta(&self) -> Option<Failure> {
+        if self.is_supervised {
+            return None;
+        }
+        let log = self.logs_without_meta.first()?;
+        let what = format!("a meta is probably lost: no meta refers to the log file {log}");
+        let failure = Failure::new(Code::RestoredAroundGaps, what).at(&self.archive);
+        Some(failure.action(
+            "copy the missing file of `v1/backupmeta` back, or specify a full backup that is later than this log file, and repeat the \
+             command. A restore needs an empty target again. If the store in its path was killed during that flush, nothing is missing",
+        ))
+    }
+}
+
+fn is_supervised(archive: &Archive) -> bool {
+    archive.claim().is_some() || !archive.catalog().seals.is_empty()
+}
+
+/// The log files that begin in an unproven interval and later than `after`, and that no meta can refer to.
+async fn find_logs_without_meta(
+    archive: &Archive,
+    unproven: &[Interval],
+    after: Ts,
+) -> Result<Vec<String>, Failure> {
+    let widened: Vec<_> = unproven
+        .iter()
+        .map(|interval| (interval.after.earlier(FLUSH_MARGIN_MS), interval.up_to))
+        .collect();
+    let is_needed = |oldest: Ts| {
+        let includes = |interval: &Interval| interval.after < oldest && oldest <= interval.up_to;
+        oldest > after && unproven.iter().any(includes)
+    };
+    let mut logs = strays::logs_without_meta(archive, &widened).await?;
+    logs.retain(|log| oldest_change(log).is_none_or(is_needed));
+    Ok(logs)
 }
 
 /// Adds the holes that only the catalog knows. TiKV's own log looks complete after it has skipped lost history.

@@ -405,7 +405,7 @@ impl Lease for ModelCluster {
                 .write_to(self, Writing::default(), options, Arc::default())
                 .await?;
             Ok(Some(Loaded {
-                problem: state.missing_changes(),
+                problem: state.known_missing_changes(),
                 state,
                 keys: 0,
                 volumes: Vec::new(),

@@ -4,7 +4,8 @@ use pitr_archive::seals::Sealer;
 use pitr_archive::verdict::Grade;
 use pitr_archive::{Archive, Env, Window, meta_index, plan};
 use pitr_copy::{Copier, Options};
-use pitr_failure::Failure;
+use pitr_failure::{Exit, Failure};
+use pitr_format::claim::CLAIM_DIR;
 use pitr_format::meta::{decode_metadata, encode_metadata};
 use pitr_format::object_name::{META_DIR, MetaName, checkpoint_path};
 use pitr_format::seal::{Counters, Round, SEALS_DIR, StoreReading};
@@ -288,6 +289,47 @@ fn a_time_without_a_seal_is_unknown_and_its_log_file_without_a_meta_is_named() {
     world.storage.contents().harm(&meta, None);
     assert!(open(&world).unwrap().contains("A meta is probably lost"));
     assert_eq!(gaps(&world).logs_without_meta.len(), 1);
+    // A store that was killed during a flush leaves the same objects.
+    assert_eq!(missing_changes(&world, world.checkpoint), None);
+}
+
+/// Why a restore to this time is not verified.
+fn missing_changes(world: &World, at: Ts) -> Option<Failure> {
+    let source = LogSource::at(timeline(world), When::at(at));
+    let state = world.block_on(source.open()).unwrap();
+    assert_eq!(state.why_unverified(), state.missing_changes());
+    state.missing_changes()
+}
+
+#[test]
+fn a_log_file_without_a_meta_leaves_a_restore_unverified_if_serve_never_supervised_the_log() {
+    let mut world = log(&[Sealing::Later]);
+    let before = world.checkpoint;
+    for key in [65, 66] {
+        world
+            .run(&[Step::Write(key), Step::FlushSealed(Sealing::Later)])
+            .unwrap();
+    }
+    let (meta, end) = (paths(&world, META_DIR).remove(1), world.checkpoint);
+
+    // The claim alone shows that `serve` runs.
+    world.storage.contents().harm(&meta, None);
+    assert_eq!(missing_changes(&world, end), None);
+    world.storage.contents().repair();
+
+    for claim in paths(&world, CLAIM_DIR) {
+        world.storage.contents().objects.remove(&claim);
+    }
+    assert_eq!(missing_changes(&world, end), None);
+
+    world.storage.contents().harm(&meta, None);
+    let lost = missing_changes(&world, end).unwrap();
+    assert_eq!(lost.exit(), Exit::Unverified);
+    assert!(lost.what.contains(&gaps(&world).logs_without_meta[0]));
+    assert_eq!(missing_changes(&world, before), None);
+
+    world.storage.contents().repair();
+    assert_eq!(missing_changes(&world, end), None);
 }
 
 #[test]
