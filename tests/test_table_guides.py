@@ -48,7 +48,8 @@ class Sidecar(unittest.TestCase):
         prelude = f'export PATH={shlex.quote(str(TARGET))}:"$PATH" TZ=UTC XDG_CACHE_HOME="$PWD/cache"; mysql() {{ cat > loaded.sql; }}; exec 2>&1'
         done = subprocess.run(["bash", "-eo", "pipefail", "-c", f"{prelude}; {command}"], cwd=self.folder, capture_output=True, text=True, timeout=600)
         self.assertEqual(done.returncode, 0, f"{command}\n{done.stdout}")
-        return done.stdout
+        # The recording builds an index, and the guides announce this warning.
+        return re.sub(r"(?m)^WARNING: files ingested between .* are assumed to belong to an index .*\n", "", done.stdout)
 
     def check_example(self, command: str, shown: str) -> None:
         self.assertEqual(VARYING.sub("…", self.run_command(command)), VARYING.sub("…", shown), command)

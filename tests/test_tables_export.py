@@ -37,6 +37,16 @@ class Export(Recorded):
         self.assertEqual(code, 0, messages)
         self.assertIn("was not dropped or truncated since", messages)
 
+    def test_an_ingest_that_is_attributed_to_an_index_build_is_reported(self) -> None:
+        code, messages, _ = self.export("shop.orders")
+        self.assertEqual(code, 0, messages)
+        self.assertIn("If an unregistered import also ran then, its rows are missing", messages)
+
+        # This table was dropped before the index was built.
+        code, messages, _ = self.export("ddl_drop_table.t")
+        self.assertEqual(code, 0, messages)
+        self.assertNotIn("unregistered import", messages)
+
     def test_json_values_that_lose_their_types_are_reported(self) -> None:
         code, messages, _ = self.export("types.documents")
         self.assertEqual(code, 0, messages)

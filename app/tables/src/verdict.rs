@@ -3,10 +3,14 @@
 //! A schema change makes a restore of keys inexact, because TiDB may ingest an index. DDL jobs write rows with transactions, so
 //! neither concerns them. The [catalog](crate::Catalog::rows) finds the exceptions: a flashback, a job of an unknown type, and rewrites
 //! that older sidecars lost.
+//!
+//! The record of an ingest has only an interval, without keys or amounts. So an import during an index build cannot be distinguished from
+//! the index. That is only a warning, because otherwise every export after `ADD INDEX` would fail.
 
 use pitr_archive::verdict::{Cause, Gap, Grade};
 use pitr_failure::{Code, Failure};
 use pitr_format::catalog::UnloggedKind;
+use pitr_foundation::time;
 use pitr_timeline::tidb::{Period, is_ingest_of};
 use pitr_timeline::{CheckedState, Warning, doubts};
 
@@ -27,7 +31,12 @@ impl Judgement {
 
     /// `index_builds`: the jobs that have ingested the entries of indexes.
     pub(crate) fn of_rows(state: &CheckedState, index_builds: &[Period]) -> Self {
-        Self::of(state, |gap| concerns_rows(gap, index_builds))
+        let mut judgement = Self::of(state, |gap| concerns_rows(gap, index_builds));
+        if let Some(verdict) = state.verdict() {
+            let warning = describe_index_ingests(&verdict.findings, index_builds);
+            judgement.warnings.extend(warning);
+        }
+        judgement
     }
 
     /// Adds the warnings that are new, and the doubt if there is none yet.
@@ -99,6 +108,20 @@ fn concerns_rows(gap: &Gap, index_builds: &[Period]) -> bool {
     }
 }
 
+/// One warning for all ingests that are attributed to index builds.
+fn describe_index_ingests(findings: &[(Grade, Gap)], index_builds: &[Period]) -> Option<String> {
+    let (from, to) = findings
+        .iter()
+        .filter(|(_, gap)| is_ingest_of(index_builds, gap))
+        .map(|(_, gap)| (gap.after, gap.up_to))
+        .reduce(|(from, to), (after, up_to)| (from.min(after), to.max(up_to)))?;
+    Some(format!(
+        "files ingested between {} and {} are assumed to belong to an index that TiDB was building. If an unregistered import also ran then, its rows are missing; a time after the next snapshot or full backup has them",
+        time::show(from).local,
+        time::show(to).local
+    ))
+}
+
 #[cfg(test)]
 mod tests {
     use pitr_failure::Exit;
@@ -132,6 +155,20 @@ mod tests {
         let kinds = [UnloggedKind::SchemaChange, UnloggedKind::Ingest];
         let judgement = judge(&kinds, Grade::Inexact, [1_500, 2_500]);
         assert!(judgement.warnings.is_empty() && judgement.doubt.is_none());
+    }
+
+    #[test]
+    fn only_an_ingest_during_an_index_build_is_reported_as_an_assumption() {
+        for (kind, [start, end], is_reported) in [
+            (UnloggedKind::Ingest, [1_500, 2_500], true),
+            (UnloggedKind::Ingest, [2_100, 2_500], false),
+            (UnloggedKind::SchemaChange, [1_500, 2_500], false),
+        ] {
+            let findings = [(Grade::Inexact, Gap::of_change(change(kind)))];
+            let index_builds = [(Ts::compose(start, 0), Ts::compose(end, 0))];
+            let warning = describe_index_ingests(&findings, &index_builds);
+            assert_eq!(warning.is_some(), is_reported, "{kind:?} {start}");
+        }
     }
 
     #[test]
