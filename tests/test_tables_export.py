@@ -1,5 +1,6 @@
 """`tables export` on a recorded archive of a real TiDB: values that need care, and damaged objects."""
 
+import json
 import pathlib
 import subprocess
 import tarfile
@@ -74,8 +75,8 @@ class Export(Recorded):
 class StockBr(Recorded):
     kind = "stock-br"
 
-    def export_with_backup(self, name: str) -> tuple[int, str, dict[str, bytes]]:
-        code, messages, files = self.export(name, "--snapshot", f"local://{self.log.parent / 'full'}")
+    def export_with_backup(self, name: str, *flags: str) -> tuple[int, str, dict[str, bytes]]:
+        code, messages, files = self.export(name, "--snapshot", f"local://{self.log.parent / 'full'}", *flags)
         return code, messages, {name: content for name, content in files.items() if name != "metadata"}
 
     def test_without_a_meta_the_export_is_unchanged_or_fails(self) -> None:
@@ -91,6 +92,21 @@ class StockBr(Recorded):
                     self.assertTrue(code != 0 or files == expected, messages)
                 codes.append(code)
             self.assertIn(UNVERIFIED, codes)
+
+    def test_damage_that_hides_the_job_of_a_new_table_is_reported_as_damage(self) -> None:
+        source = ["-s", f"local://{self.log}", "--snapshot", f"local://{self.log.parent / 'full'}"]
+        listed = subprocess.check_output([str(TARGET / "tikv-pitr"), "tables", "ls", "shop.orders", "--json", *source], timeout=600)
+        # The job has not ended at this time, so the export searches the later log for it.
+        created = json.loads(listed)["created"]["tso_str"]
+        code, messages, _ = self.export_with_backup("shop.orders", "--at", created)
+        self.assertEqual(code, 0, messages)
+
+        lost = max(self.log.glob("v1/**/schema-meta/*.log"))
+        lost.unlink()
+        code, messages, files = self.export_with_backup("shop.orders", "--at", created)
+        self.assertEqual((code, files), (DAMAGED_ARCHIVE, {}), messages)
+        self.assertIn("the backup does not contain shop.orders", messages)
+        self.assertIn(lost.name, messages)
 
     def test_a_changed_time_of_the_backup_is_damage(self) -> None:
         file = self.log.parent / "full/backupmeta"

@@ -17,7 +17,7 @@ mod source;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use pitr_failure::{Code, Exit, Failure};
+use pitr_failure::{Code, Exit, Failure, advice};
 use pitr_format::{Ts, tidb_keys};
 use pitr_foundation::plural::counted;
 use pitr_foundation::time;
@@ -393,10 +393,12 @@ impl Catalog {
                     // A job publishes an id before it ends, and only its end is recorded.
                     let records = match &mut later {
                         Some(records) => records,
-                        unread => unread.insert(self.records_until_latest(backup).await?),
+                        unread => {
+                            let read = self.records_until_latest(backup).await;
+                            unread.insert(read.map_err(|cause| unknown_origin(table, id, cause))?)
+                        }
                     };
-                    is_new = (records.as_ref())
-                        .is_some_and(|records| new_ids::is_new(records, id, backup.ts()));
+                    is_new = new_ids::is_new(records, id, backup.ts());
                 }
                 if !is_new {
                     let what = format!(
@@ -411,14 +413,11 @@ impl Catalog {
         Ok(ids)
     }
 
-    /// The records from a backup to the end of the log. `None` if the log cannot be read that far.
-    async fn records_until_latest(&self, backup: &TableBackup) -> Result<Option<Records>, Failure> {
+    /// The records from a backup to the end of the log.
+    async fn records_until_latest(&self, backup: &TableBackup) -> Result<Records, Failure> {
         let opening = self.source.open_until_latest(backup.ts(), &self.options);
-        match Box::pin(opening).await {
-            Ok(opened) => read_records(&opened).await.map(Some),
-            Err(failure) if failure.exit() == Exit::TryAgain => Err(failure),
-            Err(_) => Ok(None),
-        }
+        let opened = Box::pin(opening).await?;
+        read_records(&opened).await
     }
 
     /// Describes a job in the part of the log that is read, whose changes of these tables may not be in it.
@@ -541,6 +540,30 @@ fn describe_flashback(job: &DdlJob) -> String {
         "FLASHBACK CLUSTER has changed rows and definitions without logging at {}; use `--at` with an earlier time, or with one after the next snapshot",
         time::line(job.started)
     )
+}
+
+/// Explains why the log was read beyond the requested time, which has failed with `cause`.
+fn unknown_origin(table: &Table, physical_id: i64, cause: Failure) -> Failure {
+    if cause.exit() == Exit::TryAgain {
+        return cause;
+    }
+    let what = format!(
+        "the backup does not contain {} (physical id {physical_id}), and the log cannot be searched for the DDL job that created it: {}",
+        table.name(),
+        cause.what
+    );
+    // The log ends before the newest backup. The user did not specify that time, so the advice of the cause does not apply.
+    if cause.code == Code::OutsideWindow {
+        return Failure::new(Code::RowsNotInBackup, what).at(cause.place);
+    }
+    let action = advice![
+        "if a DDL job was running on the table, specify a time just after its end. Otherwise specify a full backup that contains the table with `--snapshot URL`, or fix the cause: ",
+        &cause.action
+    ];
+    Failure::new(cause.code, what)
+        .at(cause.place)
+        .effect("no rows were read")
+        .action(action)
 }
 
 fn parse_table(json: &[u8]) -> Result<catalog::Table, Failure> {
