@@ -397,15 +397,15 @@ codes! {
     }
     NoBackupMeta = 1401 => NotFound {
         title: "The archive has no `backupmeta`",
-        cause: "The storage is not mounted, the URL is wrong, the object was lost, or the task was not started by `serve` or `log start`.",
+        cause: "The storage is not mounted, the URL is wrong, the object was lost, the backup has not finished, or the task was not started by `serve`, `log start` or `br log start`.",
         effect: "Nothing is written to the storage.",
-        action: "Mount the storage or correct the URL. The coordinator writes a lost `backupmeta` again within a minute, if the archive has a catalog. Otherwise recover it from a copy or an older version of the bucket. `tikv-pitr verify data -s URL` can still check the remaining objects."
+        action: "Mount the storage or correct the URL. If `backupmeta` is lost, recover it from a copy or an older version of the bucket, or use another snapshot or full backup. If `serve` or a sidecar maintains the log, it writes the log's `backupmeta` again within a minute, from the catalog. `tikv-pitr verify data -s URL` can still check the remaining objects of a log."
     }
     NoCheckpoint = 1402 => NotFound {
         title: "The archive has no checkpoint yet",
-        cause: "No flush has been published since the log started.",
+        cause: "No flush has been published since the log started, or `v1/global_checkpoint/` was lost or not copied.",
         effect: "Nothing can be restored from the archive yet.",
-        action: "Wait for the next flush, which happens within `log-backup.max-flush-interval` (3 minutes by default). `tikv-pitr log status -u PD:2379` shows the checkpoint."
+        action: "Wait for the next flush, which happens within `log-backup.max-flush-interval` (3 minutes by default). `tikv-pitr log status -u PD:2379` shows the checkpoint. If the log has stopped, copy `v1/global_checkpoint/` back."
     }
     NotALog = 1403 => Conflict {
         title: "The storage does not contain a log backup",
@@ -435,7 +435,7 @@ codes! {
         title: "The archive is damaged",
         cause: "An object is missing, or its contents do not match its metadata.",
         effect: "A restore that needs the object fails. Its target may already contain undamaged partitions, and must not be used until a restore completes.",
-        action: "Recover the object from a copy with `tikv-pitr archive repair -s URL --from COPY`, and run the command again; an interrupted restore resumes. Or choose a point in time before the object was written, and restore into an empty target. `tikv-pitr verify data -s URL` lists all damage. If the cluster still runs, `tikv-pitr snapshot create -u PD:2379` makes later points in time restorable."
+        action: "Recover the object from a copy with `tikv-pitr archive repair -s URL --from COPY`, or copy it back if only BR wrote the archive. Then run the command again; an interrupted restore resumes. Or choose a point in time before the object was written, and restore into an empty target. `tikv-pitr verify data -s URL` lists all damage. If the cluster still runs, `tikv-pitr snapshot create -u PD:2379` makes later points in time restorable; if you use the backups of BR, run `br backup full` instead."
     }
     UnsupportedArchive = 1408 => Conflict {
         title: "The archive needs a key, or another version",
@@ -859,9 +859,9 @@ codes! {
     }
     NotASnapshot = 1703 => Conflict {
         title: "The storage does not contain a snapshot of transactional data",
-        cause: "The storage contains a log, a backup of tables or raw keys, or an encrypted backup.",
+        cause: "The storage contains a log, a backup of tables or raw keys, or an encrypted backup. The `tables` commands also refuse a backup of tables if the log has no `backupmeta`.",
         effect: "Nothing was written.",
-        action: "Specify the storage of a snapshot taken by `backup txn` or `br backup txn`."
+        action: "Specify the storage of a snapshot taken by `backup txn` or `br backup txn`. The `tables` commands also read a backup of `br backup full`, alone or with a log: then check that `-s` is the URL of the log, and that it has its `backupmeta`."
     }
     LogNotProven = 1704 => Conflict {
         title: "The log is not known to be complete",

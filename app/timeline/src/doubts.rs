@@ -45,9 +45,9 @@ pub fn describe(gap: &Gap) -> String {
 pub fn remedy(gap: &Gap) -> Advice {
     match &gap.cause {
         Cause::NoCheckpoint => advice![
-            "if the log is running, wait for its next flush. Otherwise recover `v1/global_checkpoint/` with ",
+            "if the log is running, wait for its next flush. Otherwise copy `v1/global_checkpoint/` back, by hand or with ",
             NextCommand::archive_repair(),
-            ", or restore with `--accept-gaps`, which reads as far as the log is proven"
+            ", or specify an earlier time. A restore with `--accept-gaps` reads as far as the log is proven"
         ],
         cause if cause.is_loss() => advice![
             command!["gaps", Archive],
