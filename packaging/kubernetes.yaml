@@ -128,10 +128,10 @@ spec:
           resources:
             requests:
               cpu: 500m
-              memory: 768Mi
+              memory: 1Gi
             limits:
-              # `memory-budget`, 64 MiB, and the program itself.
-              memory: 768Mi
+              # The coordinating sidecar of a large cluster needs more than the others.
+              memory: 1Gi
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true

@@ -67,8 +67,8 @@ spec:
           - {name: pitr-log, containerPort: 20191}
         # Requests equal limits, so that the pod keeps its quality-of-service class.
         resources:
-          requests: {cpu: "1", memory: 768Mi}
-          limits: {cpu: "1", memory: 768Mi}
+          requests: {cpu: "1", memory: 1Gi}
+          limits: {cpu: "1", memory: 1Gi}
         securityContext:
           runAsUser: 65532
           runAsNonRoot: true

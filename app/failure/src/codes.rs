@@ -577,7 +577,7 @@ codes! {
     }
     RestoredAroundGaps = 1512 => Unverified {
         title: "Restored, but changes are missing from the archive",
-        cause: "The archive has gaps, and `--accept-gaps` was specified. Or, since the last snapshot, a range was deleted or files were ingested, neither of which is logged, or a DDL job of TiDB may have bypassed the log. Or the data has keys that begin with `r`, which older sidecars did not log. Or no meta refers to a file of a log that `serve` has never supervised.",
+        cause: "The archive has gaps, and `--accept-gaps` was specified. Or, since the last snapshot, a range was deleted or files were ingested, neither of which is logged, or a DDL job of TiDB may have bypassed the log. Or the data has keys that begin with `r`, which older sidecars did not log. Or no meta refers to a log file from a time before `serve` supervised the log.",
         effect: "The target matches the archive. Keys in a gap may have old values or be missing.",
         action: "List the gaps with `tikv-pitr gaps -s URL`, and compare the affected data with another source before you use the target."
     }

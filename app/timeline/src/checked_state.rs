@@ -332,7 +332,7 @@ impl CheckedState {
         log.is_some_and(|log| log.completeness.uncaptured().is_some())
     }
 
-    /// The failure for a log file of its period that no meta refers to, if `serve` has never supervised the log.
+    /// The failure for a log file of its period that no meta refers to, if `serve` did not supervise the log at that time.
     pub fn lost_meta(&self) -> Option<Failure> {
         self.log.as_ref()?.completeness.lost_meta()
     }

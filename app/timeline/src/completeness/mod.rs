@@ -70,8 +70,8 @@ pub struct Completeness {
     pub logs_without_meta: Vec<String>,
     /// The gaps that affect the restore.
     pub findings: verdict::Verdict,
-    /// Whether `serve` has ever claimed or sealed the log.
-    is_supervised: bool,
+    /// Since when `serve` has supervised the log, if ever.
+    supervised_since: Option<Ts>,
     /// The gap that makes the restore impossible.
     refusal: Option<Gap>,
     /// The newest snapshot, if none is usable and the log holds only changes.
@@ -139,7 +139,7 @@ impl Completeness {
             unproven,
             damage,
             logs_without_meta,
-            is_supervised: is_supervised(archive),
+            supervised_since: supervised_since(archive),
             refusal: refusing_gap(&findings, coverage.start, until),
             findings,
             unusable_snapshot: None,
@@ -174,7 +174,7 @@ impl Completeness {
                 .collect(),
             damage,
             logs_without_meta: Vec::new(),
-            is_supervised: is_supervised(archive),
+            supervised_since: supervised_since(archive),
             refusal: refusing_gap(&findings, Some(at), at),
             findings,
             unusable_snapshot: None,
@@ -264,16 +264,17 @@ impl Completeness {
         Some(why)
     }
 
-    /// The failure for a log file without a meta, if `serve` has never supervised the log.
+    /// The failure for a log file without a meta that is older than the supervision by `serve`.
     ///
-    /// Such a log is never proven, so a warning would not distinguish this evidence of a loss. Under `serve`, chains and seals find a
+    /// Such a period is never proven, so a warning would not distinguish this evidence of a loss. Under `serve`, chains and seals find a
     /// lost meta, and the usual cause is a store that was killed during a flush. Other stores then log its changes again, which the
     /// names of their metas do not show.
     pub(crate) fn lost_meta(&self) -> Option<Failure> {
-        if self.is_supervised {
-            return None;
-        }
-        let log = self.logs_without_meta.first()?;
+        let is_unsupervised = |log: &&String| {
+            self.supervised_since
+                .is_none_or(|since| oldest_change(log).is_some_and(|oldest| oldest <= since))
+        };
+        let log = self.logs_without_meta.iter().find(is_unsupervised)?;
         let what = format!("a meta is probably lost: no meta refers to the log file {log}");
         let failure = Failure::new(Code::RestoredAroundGaps, what).at(&self.archive);
         Some(failure.action(
@@ -283,8 +284,13 @@ impl Completeness {
     }
 }
 
-fn is_supervised(archive: &Archive) -> bool {
-    archive.claim().is_some() || !archive.catalog().seals.is_empty()
+fn supervised_since(archive: &Archive) -> Option<Ts> {
+    let seals = &archive.catalog().seals;
+    if seals.is_empty() {
+        // A claim does not record when it was first taken.
+        return archive.claim().map(|_| Ts::ZERO);
+    }
+    Some(seals.from)
 }
 
 /// The log files that begin in an unproven interval and later than `after`, and that no meta can refer to.
