@@ -137,7 +137,7 @@ class AcrossDdl(WithTikv):
         return checked
 
     def take_snapshot(self, name: str) -> str:
-        url: str = self.archive(name)
+        url = self.archive(name)
         self.place.tikv_pitr("backup", "txn", "-u", self.guide.source.pd, "-s", url)
         return url
 

@@ -49,7 +49,7 @@ class WithTikv(unittest.TestCase):
         self.addCleanup(self.fleet.stop)
         self.client = TxnClient(self.fleet.pd)
 
-    def archive(self, name):
+    def archive(self, name: str) -> str:
         return f"local://{self.place.path(name)}"
 
     def log_start(self, archive, *flags, task="t"):
