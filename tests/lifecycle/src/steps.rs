@@ -372,9 +372,9 @@ pub enum Step {
     ReadVolume(Query),
     /// A client of TiDB changes a table.
     ChangeTable(TableWork),
-    /// `tables export`, with `--at` or without.
+    /// `tables export`, with `--at` or without. Then `tables ls`, `tables ddl`, and the DDL verdict of a restore of the exported time.
     ExportTable(Option<Time>),
-    /// `tables history` since this time, and `tables undo` of the next changes.
+    /// `tables ls`, `tables ddl` and `tables history` since this time, and `tables undo` of the next changes.
     UndoTable(Time),
     /// `gaps` and `status`, and a restore of the edges of what they call restorable.
     Gaps,

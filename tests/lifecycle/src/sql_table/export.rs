@@ -1,4 +1,4 @@
-//! Runs `tables export`, and compares its files with the rows of the model.
+//! Runs `tables export`, and compares its files with the rows of the model. Its catalog and its time also serve the checks of DDL.
 
 use std::fs;
 use std::path::Path;
@@ -6,12 +6,11 @@ use std::sync::Arc;
 
 use pitr_failure::Failure;
 use pitr_format::Ts;
-use pitr_operations::past::{Access, Options};
 use pitr_tables::export::{self, Format, Request};
 use pitr_tables::{Catalog, Since};
 use pitr_timeline::{LogSource, When};
 
-use super::Rows;
+use super::{Rows, table_name};
 use crate::answers::{Answer, Data, require_cause, state_of};
 use crate::oracle::{Quality, Selection};
 use crate::steps::Time;
@@ -35,7 +34,10 @@ impl World {
             format: [Format::Sql, Format::Csv][self.times.len() % 2],
             temp_dir: self.temp_dir(),
         };
-        let answer = Box::pin(self.export_as_advised(asked, &request)).await;
+        let (answer, catalog) = match Box::pin(self.export_as_advised(asked, &request)).await {
+            Ok((answer, catalog)) => (Ok(answer), Some(catalog)),
+            Err(failure) => (Err(failure), None),
+        };
 
         let (table, known_drop) = (&self.model.table, self.readable_drop());
         match &answer {
@@ -73,6 +75,11 @@ impl World {
             }
         }
 
+        if let (Ok(answer), Some(catalog)) = (&answer, catalog) {
+            Box::pin(self.check_listings(&catalog)).await?;
+            Box::pin(self.check_ddl_verdict(answer.at)).await?;
+        }
+
         // What remains to be judged is the time, and whether a warning or a refusal has a cause.
         Ok(match self.judge(&question, answer)? {
             Ok(Quality::Exact) => Reply::Complete,
@@ -96,7 +103,7 @@ impl World {
         &self,
         at: Option<Ts>,
         request: &Request,
-    ) -> Result<Answer, Failure> {
+    ) -> Result<(Answer, Catalog), Failure> {
         for _ in &self.model.oracle.bases {
             match Box::pin(self.export_once(at, request)).await {
                 Err(failure) if failure.action.contains("snapshot is skipped from now on") => {}
@@ -106,28 +113,28 @@ impl World {
         Box::pin(self.export_once(at, request)).await
     }
 
-    async fn export_once(&self, at: Option<Ts>, request: &Request) -> Result<Answer, Failure> {
-        let options = Options {
-            temp_dir: self.temp_dir(),
-            cache_bytes: 1 << 30,
-            access: Access::Scan,
-            index_dir: Some(self.folder("cache").join("indexes")),
-        };
+    async fn export_once(
+        &self,
+        at: Option<Ts>,
+        request: &Request,
+    ) -> Result<(Answer, Catalog), Failure> {
+        let options = self.table_options();
         let (when, since) = match at {
             Some(at) => (When::at(at), Since::End),
             None => (When::default(), Since::Earliest),
         };
         let source = LogSource::at(self.timeline(self.shared()).await?, when);
         let catalog = Box::pin(Catalog::read(source.into(), since, &options)).await?;
-        let selected = Box::pin(catalog.select(&"shop.orders".parse().unwrap())).await?;
+        let selected = Box::pin(catalog.select(&table_name())).await?;
         let exported = Box::pin(export::run(&catalog, &selected, request, Arc::default())).await?;
-        Ok(Answer {
+        let answer = Answer {
             at: selected.at,
             // The caller compares the files.
             data: Data::Pairs(state_of(&self.model, KEYS, selected.at)),
             warnings: [catalog.warnings(), &exported.warnings[..]].concat(),
             is_inexact: exported.doubt.is_some(),
-        })
+        };
+        Ok((answer, catalog))
     }
 }
 

@@ -1,17 +1,26 @@
 //! A table of TiDB, `shop.orders`, which is created, written and dropped. Its keys are encoded here, without any code of the product.
 
+mod ddl;
 mod export;
+mod listings;
 mod undo;
 
 use std::collections::BTreeMap;
 
+use pitr_failure::Failure;
 use pitr_format::Ts;
+use pitr_operations::past::{Access, Options};
+use pitr_tables::Name;
 
-use crate::World;
+use self::ddl::{Job, Statement};
+use crate::answers::require_cause;
+use crate::oracle::{Quality, Selection};
 use crate::steps::TableWork;
+use crate::{Violation, World};
 
 const DATABASE_ID: i64 = 2;
 const FIRST_TABLE_ID: i64 = 100;
+const NOTE_COLUMN_ID: u8 = 2;
 /// The number of primary keys that clients use.
 const ROWS: u8 = 8;
 
@@ -30,13 +39,16 @@ struct Generation {
 
 /// What has happened under the name, oldest first.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct SqlTable(Vec<Generation>);
+pub(crate) struct SqlTable {
+    generations: Vec<Generation>,
+    jobs: Vec<Job>,
+}
 
 impl SqlTable {
     /// What `SELECT` returns, or `None` if there is no such table.
     fn rows_at(&self, at: Ts) -> Option<Rows> {
         let exists = |it: &&Generation| it.created <= at && it.dropped.is_none_or(|end| at < end);
-        let changes = &self.0.iter().find(exists)?.changes;
+        let changes = &self.generations.iter().find(exists)?.changes;
         let mut rows = Rows::new();
         for (_, id, note) in changes.iter().filter(|(commit, ..)| *commit <= at) {
             match note {
@@ -48,19 +60,28 @@ impl SqlTable {
     }
 
     fn last_drop(&self) -> Option<Ts> {
-        self.0.iter().rev().find_map(|table| table.dropped)
+        self.generations
+            .iter()
+            .rev()
+            .find_map(|table| table.dropped)
     }
 
     fn current(&mut self) -> Option<&mut Generation> {
-        self.0.last_mut().filter(|table| table.dropped.is_none())
+        self.generations
+            .last_mut()
+            .filter(|table| table.dropped.is_none())
     }
 }
 
+fn table_name() -> Name {
+    "shop.orders".parse().unwrap()
+}
+
 /// Groups of eight bytes, each followed by 255 minus the number of its padding bytes.
-fn comparable(text: &str) -> Vec<u8> {
+fn comparable(text: &[u8]) -> Vec<u8> {
     let mut encoded = Vec::new();
     for start in (0..=text.len()).step_by(8) {
-        let group = &text.as_bytes()[start..text.len().min(start + 8)];
+        let group = &text[start..text.len().min(start + 8)];
         encoded.extend(group);
         encoded.resize(encoded.len() + 8 - group.len(), 0);
         encoded.push(247 + group.len() as u8);
@@ -68,13 +89,14 @@ fn comparable(text: &str) -> Vec<u8> {
     encoded
 }
 
-fn catalog_key(hash: &str, field: &str) -> Vec<u8> {
+fn catalog_key(hash: &[u8], field: &[u8]) -> Vec<u8> {
     let (hash, field) = (comparable(hash), comparable(field));
     [&b"m"[..], &hash, b"\0\0\0\0\0\0\0h", &field].concat()
 }
 
 fn table_key(id: i64) -> Vec<u8> {
-    catalog_key(&format!("DB:{DATABASE_ID}"), &format!("Table:{id}"))
+    let (hash, field) = (format!("DB:{DATABASE_ID}"), format!("Table:{id}"));
+    catalog_key(hash.as_bytes(), field.as_bytes())
 }
 
 fn row_key(table: i64, id: i64) -> Vec<u8> {
@@ -82,10 +104,10 @@ fn row_key(table: i64, id: i64) -> Vec<u8> {
     [&b"t"[..], &table, b"_r", &id].concat()
 }
 
-/// Row format 2 with one value, that of column 2.
-fn row_value(note: &str) -> Vec<u8> {
-    let end = (note.len() as u16).to_le_bytes();
-    [&[0x80, 0, 1, 0, 0, 0, 2][..], &end, note.as_bytes()].concat()
+/// Row format 2 with the value of one column.
+fn row_value(column: u8, text: &str) -> Vec<u8> {
+    let end = (text.len() as u16).to_le_bytes();
+    [&[0x80, 0, 1, 0, 0, 0, column][..], &end, text.as_bytes()].concat()
 }
 
 fn definition(id: i64) -> String {
@@ -105,7 +127,7 @@ impl World {
             (TableWork::Write(number), Some(table)) => self.write_row(table, number),
             // The rows stay, because TiDB destroys them later and outside of the log.
             (TableWork::Drop, Some(table)) => {
-                let at = self.commit(&table_key(table), None);
+                let at = self.run_ddl(Statement::DropTable, Some(table), &table_key(table), None);
                 self.model.table.current().unwrap().dropped = Some(at);
             }
             _ => {}
@@ -113,16 +135,27 @@ impl World {
     }
 
     fn create_table(&mut self) {
-        if self.model.table.0.is_empty() {
-            let key = catalog_key("DBs", &format!("DB:{DATABASE_ID}"));
+        if self.model.table.generations.is_empty() {
+            let key = catalog_key(b"DBs", format!("DB:{DATABASE_ID}").as_bytes());
             let database = format!(
                 r#"{{"id":{DATABASE_ID},"db_name":{{"O":"shop","L":"shop"}},"state":5,"charset":"utf8mb4","collate":"utf8mb4_bin"}}"#
             );
-            self.commit(&key, Some(database.as_bytes()));
+            self.run_ddl(
+                Statement::CreateDatabase,
+                None,
+                &key,
+                Some(database.as_bytes()),
+            );
         }
-        let id = FIRST_TABLE_ID + self.model.table.0.len() as i64;
-        let created = self.commit(&table_key(id), Some(definition(id).as_bytes()));
-        self.model.table.0.push(Generation {
+        let id = FIRST_TABLE_ID + self.model.table.generations.len() as i64;
+        let (key, value) = (table_key(id), definition(id).into_bytes());
+        let created = self.run_ddl(
+            Statement::CreateTable,
+            Some(id),
+            &key,
+            Some(value.as_slice()),
+        );
+        self.model.table.generations.push(Generation {
             id,
             created,
             dropped: None,
@@ -138,9 +171,30 @@ impl World {
             1 => Some(short.repeat(30)),
             _ => Some(short),
         };
-        let value = note.as_deref().map(row_value);
+        let value = note.as_deref().map(|text| row_value(NOTE_COLUMN_ID, text));
         let at = self.commit(&row_key(table, id), value.as_deref());
         let changes = &mut self.model.table.current().unwrap().changes;
         changes.push((at, id, note));
+    }
+
+    fn table_options(&self) -> Options {
+        Options {
+            temp_dir: self.temp_dir(),
+            cache_bytes: 1 << 30,
+            access: Access::Scan,
+            index_dir: Some(self.folder("cache").join("indexes")),
+        }
+    }
+
+    /// Judges the failure of a read up to `at`, after other keys of that time were read successfully.
+    fn check_further_read(&self, at: Ts, failure: &Failure) -> Result<(), Violation> {
+        let (oracle, faults) = (&self.model.oracle, self.faults(&self.storage));
+        if oracle.bypasses.is_empty()
+            && oracle.worst(Selection::All, at, &faults) < Quality::Refused
+        {
+            self.check_failure(failure)
+        } else {
+            require_cause(failure)
+        }
     }
 }

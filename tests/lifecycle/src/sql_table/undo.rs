@@ -6,12 +6,11 @@ use std::fs;
 use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
 use pitr_foundation::time::Point;
-use pitr_operations::past::{Access, Options};
 use pitr_tables::undo::{self, Request, Selection};
-use pitr_tables::{Catalog, Name, Since, changes};
+use pitr_tables::{Catalog, Since, changes};
 use pitr_timeline::{LogSource, When};
 
-use super::{Rows, SqlTable};
+use super::{Rows, SqlTable, table_name};
 use crate::answers::require_cause;
 use crate::steps::Time;
 use crate::{Invariant, Reply, Violation, World};
@@ -29,13 +28,14 @@ struct Undone {
     sql: Option<String>,
     has_warned: bool,
     is_inexact: bool,
+    catalog: Catalog,
 }
 
 impl SqlTable {
     /// The commits after a time that changed a row, each with its primary key.
     fn changes_after(&self, since: Ts) -> Vec<(Ts, i64)> {
         let note = |at: Ts, id: i64| self.rows_at(at).and_then(|mut rows| rows.remove(&id));
-        let written = self.0.iter().flat_map(|table| &table.changes);
+        let written = self.generations.iter().flat_map(|table| &table.changes);
         written
             .map(|(at, id, _)| (*at, *id))
             .filter(|(at, id)| *at > since && note(*at, *id) != note(at.prev(), *id))
@@ -61,6 +61,10 @@ impl World {
         };
         if undone.is_inexact {
             return Ok(Reply::Warned);
+        }
+        Box::pin(self.check_listings(&undone.catalog)).await?;
+        if let Some((_, id)) = changes.first() {
+            Box::pin(self.check_row_history(&undone.catalog, *id)).await?;
         }
 
         let [before, after, archived] =
@@ -103,16 +107,11 @@ impl World {
     }
 
     async fn undo_once(&self, period: [Ts; 2]) -> Result<Undone, Failure> {
-        let options = Options {
-            temp_dir: self.temp_dir(),
-            cache_bytes: 1 << 30,
-            access: Access::Scan,
-            index_dir: Some(self.folder("cache").join("indexes")),
-        };
+        let options = self.table_options();
         let source = LogSource::at(self.timeline(self.shared()).await?, When::default());
         let since = Since::At(Point::Tso(period[0]));
         let catalog = Box::pin(Catalog::read(source.into(), since, &options)).await?;
-        let name: Name = "shop.orders".parse().unwrap();
+        let name = table_name();
         let listing = changes::transactions(&catalog, &name, usize::MAX, &options);
         let listing = Box::pin(listing).await?;
 
@@ -139,6 +138,7 @@ impl World {
             sql: fs::read_to_string(&request.to).ok(),
             has_warned: !(catalog.warnings().is_empty() && listing.warnings.is_empty()),
             is_inexact,
+            catalog,
         })
     }
 }
