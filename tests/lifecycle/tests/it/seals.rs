@@ -302,7 +302,8 @@ fn missing_changes(world: &World, at: Ts) -> Option<Failure> {
 }
 
 #[test]
-fn a_log_file_without_a_meta_leaves_a_restore_unverified_if_serve_never_supervised_the_log() {
+fn a_log_file_without_a_meta_leaves_a_restore_unverified_if_it_is_older_than_the_supervision_by_serve()
+ {
     let mut world = log(&[Sealing::Later]);
     let before = world.checkpoint;
     for key in [65, 66] {
@@ -327,6 +328,20 @@ fn a_log_file_without_a_meta_leaves_a_restore_unverified_if_serve_never_supervis
     assert_eq!(lost.exit(), Exit::Unverified);
     assert!(lost.what.contains(&gaps(&world).logs_without_meta[0]));
     assert_eq!(missing_changes(&world, before), None);
+
+    // `serve` takes over the log later.
+    let round = Round {
+        registration: 1,
+        begin: end,
+        stored: end,
+        candidate: end.next(),
+        now: end.next(),
+        ..Round::default()
+    };
+    let mut sealer = Sealer::new(world.shared(), Env::default());
+    world.block_on(sealer.seal(&round)).unwrap();
+    assert_eq!(timeline(&world).archive().catalog().seals.from, end);
+    assert_eq!(missing_changes(&world, end), Some(lost));
 
     world.storage.contents().repair();
     assert_eq!(missing_changes(&world, end), None);
