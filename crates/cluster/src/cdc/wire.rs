@@ -129,9 +129,11 @@ pub(super) fn parse(message: &Bytes) -> Result<Message, WireError> {
     while !cursor.is_done() {
         match cursor.varint()? {
             tag::EVENTS => parsed.events.push(event(message, cursor.bytes()?)?),
+            // Protobuf merges the occurrences of a message field.
             tag::RESOLVED => {
-                let resolved = cdcpb::ResolvedTs::decode(message.slice(cursor.bytes()?));
-                parsed.resolved = Some(resolved.map_err(|_| WireError("resolved ts"))?);
+                let resolved = parsed.resolved.get_or_insert_default();
+                let merged = resolved.merge(message.slice(cursor.bytes()?));
+                merged.map_err(|_| WireError("resolved ts"))?;
             }
             other => cursor.skip(other)?,
         }
@@ -152,9 +154,13 @@ fn event(message: &Bytes, range: Range<usize>) -> Result<Event, WireError> {
             }
             tag::ENTRIES => event.body = Body::Rows(message.slice(cursor.bytes()?)),
             tag::ERROR => {
-                let error = cdcpb::Error::decode(message.slice(cursor.bytes()?));
-                let error = error.map_err(|_| WireError("error event"))?;
-                event.body = Body::Error(Box::new(error));
+                let mut error = match std::mem::take(&mut event.body) {
+                    Body::Error(earlier) => earlier,
+                    _ => Box::default(),
+                };
+                let merged = error.merge(message.slice(cursor.bytes()?));
+                merged.map_err(|_| WireError("error event"))?;
+                event.body = Body::Error(error);
             }
             tag::REGION_RESOLVED => event.body = Body::Resolved(cursor.varint()?),
             other => {

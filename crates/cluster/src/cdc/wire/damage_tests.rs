@@ -292,6 +292,47 @@ proptest! {
 }
 
 #[test]
+fn a_resolved_ts_that_occurs_twice_is_merged() {
+    let part = |region: u64, ts: u64| {
+        let resolved_ts = Some(ResolvedTs {
+            regions: vec![region],
+            ts,
+            request_id: 1,
+        });
+        let events = Vec::new();
+        ChangeDataEvent {
+            events,
+            resolved_ts,
+        }
+        .encode_to_vec()
+    };
+    let bytes = [part(7, 400), part(8, 0)].concat();
+    check(&bytes).unwrap();
+    let resolved = parse(&bytes.into()).unwrap().resolved.unwrap();
+    assert_eq!((resolved.regions, resolved.ts), (vec![7, 8], 400));
+}
+
+#[test]
+fn an_error_that_occurs_twice_in_one_event_is_merged() {
+    let part = |error: cdcpb::Error| {
+        let event = Decoded {
+            event: Some(event::Event::Error(error)),
+            ..Default::default()
+        };
+        event.encode_to_vec()
+    };
+    let not_found = cdcpb::Error {
+        region_not_found: Some(Default::default()),
+        ..Default::default()
+    };
+    let event = [part(not_found.clone()), part(cdcpb::Error::default())].concat();
+    let bytes = [vec![0x0A], padded(event.len() as u64, 0), event].concat();
+    check(&bytes).unwrap();
+    let (meanings, _) = ours(&bytes.into()).unwrap();
+    assert_eq!(meanings, [Meaning::Error(0, 0, Box::new(not_found))]);
+}
+
+#[test]
 fn a_length_that_reaches_behind_its_message_is_refused_although_bytes_are_there() {
     // Two rows; the key of the first one claims a byte of the second.
     let row = |key_len: u8| vec![0x0A, 4, 0x2A, key_len, b'a', b'b'];
