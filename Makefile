@@ -1,6 +1,9 @@
 # `make demo` runs the main job; CI runs `make lint libraries test test-slow interop`. All set up what is missing first.
 include scripts/env.mk
 SHELL := bash
+# Property tests try the same cases in every run. `make soak` looks for new ones.
+export PROPTEST_RNG_SEED ?= 1
+FRESH_SEED := $(shell date +%s)
 
 .PHONY: setup build package release release-check test test-slow embedded libraries lint demo screenshot playground soak bench bench-cluster bench-scale bench-history bench-volume bench-br bench-standby bench-polling bench-empty-range sim fuzz interop interop-build chaos
 
@@ -91,8 +94,9 @@ playground: build
 	@$(PITR_VENV)/bin/python demo/playground.py
 
 # The long rounds and the full sizes of the memory tests: PITR_ROUNDS is the number of kills and of faulty runs (CI runs 3 of each).
-soak: build
-	PITR_ROUNDS=$${PITR_ROUNDS:-10} cargo test --locked --workspace --test it -- soak --include-ignored --nocapture
+soak: build embedded
+	PROPTEST_RNG_SEED=$(FRESH_SEED) $(TESTS) test
+	PITR_SEED=$${PITR_SEED:-$(FRESH_SEED)} PITR_ROUNDS=$${PITR_ROUNDS:-10} cargo test --locked --workspace --test it -- soak --include-ignored --nocapture
 	PITR_DAYS=$${PITR_DAYS:-30} cargo test --locked --workspace --lib -- many_small_flushes --nocapture
 	PITR_SIM_SEEDS=$${PITR_SIM_SEEDS:-2000} $(TESTS) test --only tests/sim --time-factor 20
 	PITR_LIFECYCLE_SEEDS=$${PITR_LIFECYCLE_SEEDS:-0..100000} cargo test --locked --release -p pitr-lifecycle --test sequences -- seeds_hold --nocapture

@@ -1,8 +1,8 @@
 //! The long rounds: a store under load, the sidecar beside it, something that goes wrong, and then
 //! the proof that a restore gives exactly what the source shows, with every version.
 //!
-//! `PITR_ROUNDS` is the number of kills and of faulty runs (default 3); `PITR_SEED` repeats the
-//! choices of a run, whose seed every test prints. What the load writes is random but bounded.
+//! `PITR_ROUNDS` is the number of kills and of faulty runs (default 3); `PITR_SEED` (default 1)
+//! selects the choices of a run. What the load writes is random but bounded.
 
 mod archive;
 mod client;
@@ -37,9 +37,7 @@ fn rounds() -> u64 {
 /// The seed of this run, printed under the name of the test.
 fn seed(test: &str) -> u64 {
     let asked = std::env::var("PITR_SEED").ok();
-    let seed = asked.map_or_else(rand::random::<u64>, |text| {
-        text.parse().expect("PITR_SEED is a number")
-    });
+    let seed = asked.map_or(1, |text| text.parse().expect("PITR_SEED is a number"));
     println!("{test}: PITR_SEED={seed}");
     seed
 }
