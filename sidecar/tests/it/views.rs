@@ -15,7 +15,7 @@ use serde_json::Value;
 use tempfile::NamedTempFile;
 
 use crate::archives::GoldenArchive;
-use crate::command::{Ran, cache_home, fits, tikv_pitr};
+use crate::command::{Ran, cache_home, fits, kill, tikv_pitr};
 use crate::modelled::Modelled;
 use crate::system::{Client, Cluster, Sidecar, Storage, load};
 use crate::tls::Site;
@@ -77,10 +77,18 @@ impl View {
     pub fn scan_once(url: &str, at: &str) -> Ran {
         let scan = |view: View| {
             let mut ran = view.scan(&[]);
-            ran.stderr += &std::fs::read_to_string(&view.stderr).unwrap();
+            ran.stderr += &view.stop();
             ran
         };
         View::try_start(url, &["--at", at]).map_or_else(|ended| ended, scan)
+    }
+
+    /// Stops the view and returns its log. A thread of its own writes the log, so that of a running view may be incomplete.
+    fn stop(mut self) -> String {
+        let id = self.child.id().to_string();
+        assert!(kill().args(["-TERM", &id]).status().unwrap().success());
+        self.child.wait().unwrap();
+        std::fs::read_to_string(&self.stderr).unwrap()
     }
 
     fn scan(&self, more: &[&str]) -> Ran {
@@ -271,7 +279,7 @@ fn a_view_whose_time_was_truncated_names_the_truncation() {
         .run(&["log", "truncate", "--keep-daily", "1", "--yes"])
         .json();
     let ran = view.scan(&[]);
-    let logged = std::fs::read_to_string(&view.stderr).unwrap();
+    let logged = view.stop();
     assert_ne!(ran.code, 0, "{}", ran.stdout);
     for message in [ran.stderr, logged] {
         assert!(message.contains("was truncated meanwhile"), "{message}");
