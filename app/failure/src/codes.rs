@@ -859,9 +859,9 @@ codes! {
     }
     NotASnapshot = 1703 => Conflict {
         title: "The storage does not contain a snapshot of transactional data",
-        cause: "The storage contains a log, a backup of tables or raw keys, or an encrypted backup. The `tables` commands also refuse a backup of tables if the log has no `backupmeta`.",
+        cause: "The storage contains a log, a backup of tables or raw keys, or an encrypted backup.",
         effect: "Nothing was written.",
-        action: "Specify the storage of a snapshot taken by `backup txn` or `br backup txn`. The `tables` commands also read a backup of `br backup full`, alone or with a log: then check that `-s` is the URL of the log, and that it has its `backupmeta`."
+        action: "Specify the storage of a snapshot taken by `backup txn` or `br backup txn`. The `tables` commands also read a backup of `br backup full`, alone or with a log: then check that `-s` is the URL of the log."
     }
     LogNotProven = 1704 => Conflict {
         title: "The log is not known to be complete",

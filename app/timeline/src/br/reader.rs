@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use pitr_archive::inventory::{checkpoint, gaps};
 use pitr_archive::verdict::Origin;
-use pitr_archive::{Archive, Env};
+use pitr_archive::{Archive, Env, PlanError};
+use pitr_failure::restore::plan_failure;
 use pitr_failure::{Code, Exit, Failure};
 use pitr_format::Ts;
 use pitr_format::cipher::DataKey;
@@ -66,7 +67,9 @@ impl BrArchive {
     ) -> Result<Option<Self>, Failure> {
         let (info, storage) = (timeline.info(), timeline.storage());
         let Some(cluster_id) = info.backup_meta.as_ref().map(|meta| meta.cluster_id) else {
-            return Ok(None);
+            // After `None`, the caller would open the backup as a snapshot, and report it instead of the log.
+            let uri = info.uri.clone();
+            return Err(plan_failure(PlanError::NoBackupMeta { uri }));
         };
         let found = match location {
             Some(location) if location.head(BACKUP_META).await?.is_some() => {

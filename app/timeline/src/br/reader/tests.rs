@@ -257,6 +257,18 @@ async fn no_other_reader_begins_with_a_backup_of_tables() {
 }
 
 #[tokio::test]
+async fn a_log_without_its_backupmeta_is_reported_instead_of_the_backup() {
+    let (storage, beside) = (log().await, fixture::storage());
+    write(&beside, "", full(BACKUP), Layout::Inline).await;
+    storage.delete(BACKUP_META).await.unwrap();
+
+    for location in [Some(&beside), None] {
+        let refusal = with_log(&storage, location).await.err().unwrap();
+        assert_eq!(refusal.code, Code::NoBackupMeta);
+    }
+}
+
+#[tokio::test]
 async fn a_changed_or_missing_metadata_file_is_damage() {
     for name in ["backupmeta.inner.2", "backupmeta.schema.3"] {
         let storage = fixture::storage();
