@@ -78,6 +78,16 @@ def of_outdated(name: str, wrong: str, unarchived: str) -> Case:
     return Case(f"outdated_{name}", UNIQUE + "; UPDATE t SET n = 1000", wrong, f"{wrong}; {unarchived}", unarchived=unarchived, is_outdated=True)
 
 
+def of_outdated_partition(name: str, unarchived: str) -> Case:
+    """After the end of the archive, the partition of a deleted row is replaced or removed."""
+    columns, wrong = "(id INT PRIMARY KEY, n INT)", "DELETE FROM t WHERE id IN (1, 11)"
+    setup = (
+        f"CREATE TABLE t {columns} PARTITION BY RANGE (id) (PARTITION p0 VALUES LESS THAN (10), PARTITION p1 VALUES LESS THAN (20));"
+        f"CREATE TABLE other {columns}; INSERT INTO t VALUES (1, 0), (2, 0), (11, 0), (12, 0)"
+    )
+    return Case(f"outdated_{name}_partition", setup, wrong, f"{wrong}; {unarchived}", unarchived=unarchived, is_outdated=True)
+
+
 def of_types() -> Case:
     """Each value is in a guard, in an assignment and in an INSERT, also where TiKV evaluates the guard."""
     setup, wrong = [], []
@@ -171,6 +181,9 @@ CASES = [
     of_outdated("narrowed", "UPDATE t SET n = 1; DELETE FROM t WHERE id = 4", "ALTER TABLE t MODIFY COLUMN n TINYINT"),
     of_outdated("added", f"{SWAP}; INSERT INTO t VALUES (5, 5, 0)", "ALTER TABLE t ADD COLUMN added INT; UPDATE t SET added = id"),
     of_outdated("truncated", "DELETE FROM t", "TRUNCATE TABLE t"),
+    of_outdated_partition("truncated", "ALTER TABLE t TRUNCATE PARTITION p0"),
+    of_outdated_partition("dropped", "ALTER TABLE t DROP PARTITION p0"),
+    of_outdated_partition("exchanged", "ALTER TABLE t EXCHANGE PARTITION p0 WITH TABLE other"),
 ]
 
 

@@ -88,12 +88,29 @@ impl Script {
         let (seconds, millis) = (end.physical_ms() / 1000, end.physical_ms() % 1000);
         self.write(&format!("SET @altered = {};\n", tables.len()))?;
         for table in tables {
-            self.write(&format!(
-                "SET @altered = @altered - (SELECT COUNT(*) FROM information_schema.tables WHERE table_schema = {} AND table_name = {} \
-                 AND tidb_table_id = {} AND create_time <= FROM_UNIXTIME({seconds}.{millis:03}));\n",
+            let is_named = format!(
+                "table_schema = {} AND table_name = {}",
                 text(table.database.name.as_str()),
-                text(table.info.name.as_str()),
+                text(table.info.name.as_str())
+            );
+            self.write(&format!(
+                "SET @altered = @altered - (SELECT COUNT(*) FROM information_schema.tables WHERE {is_named} \
+                 AND tidb_table_id = {} AND create_time <= FROM_UNIXTIME({seconds}.{millis:03}));\n",
                 table.info.id
+            ))?;
+            if table.info.partitions().is_empty() {
+                continue;
+            }
+
+            // A partition that is truncated, dropped or exchanged loses its id, but `create_time` may stay. The ids are not in the
+            // WHERE clause, where TiDB may use them only to select the table.
+            let ids = table.info.physical_ids();
+            let listed: Vec<_> = ids.iter().map(i64::to_string).collect();
+            self.write(&format!(
+                "SET @altered = @altered + {} - (SELECT COUNT(IF(tidb_partition_id IN ({}), 1, NULL)) \
+                 FROM information_schema.partitions WHERE {is_named});\n",
+                ids.len(),
+                listed.join(", ")
             ))?;
         }
         self.write(&format!(

@@ -229,6 +229,27 @@ fn nothing_is_committed_if_a_table_was_altered_after_the_archive() {
 }
 
 #[test]
+fn the_file_requires_every_partition_that_the_archive_knows() {
+    let plain = table(Key::Clustered);
+    let mut partitioned = table(Key::Clustered);
+    let partitioning = r#"{"enable": true, "definitions": [{"id": 101}, {"id": 102}]}"#;
+    Arc::make_mut(&mut partitioned.info).partition = serde_json::from_str(partitioning).unwrap();
+
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("undo.sql");
+    let mut script = Script::create(&path).unwrap();
+    let tables = [&plain, &partitioned];
+    script.begin([Ts::new(1); 3], &tables, true).unwrap();
+    script.publish(&Counts::default()).unwrap();
+
+    let text = fs::read_to_string(&path).unwrap();
+    let (checks, _) = text.split_once("PREPARE rollback_if_altered").unwrap();
+    assert_eq!(checks.matches("information_schema.partitions").count(), 1);
+    let expected = "@altered + 2 - (SELECT COUNT(IF(tidb_partition_id IN (101, 102), 1, NULL))";
+    assert!(checks.contains(expected), "{checks}");
+}
+
+#[test]
 fn a_period_must_lie_within_the_archive() {
     let is_valid =
         |period: [u64; 2]| check_period(period.map(Ts::new), [10, 20].map(Ts::new)).is_ok();
