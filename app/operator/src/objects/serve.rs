@@ -14,6 +14,8 @@ use crate::kinds::ProtectedClusterSpec;
 pub const STATUS_PORT: u16 = 20190;
 /// Port of the log backup service where it has a name.
 const LOG_BACKUP_PORT: u16 = 20191;
+/// Any of the processes may coordinate and run the jobs. `docs/sizing.md` has the memory that this needs in a large cluster.
+const MEMORY: &str = "1Gi";
 
 /// What a process works on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -132,7 +134,7 @@ impl Serve<'_> {
                 "ports": [{"name": "pitr-status", "containerPort": STATUS_PORT}],
                 "readinessProbe": ready,
                 "livenessProbe": alive,
-                "resources": {"requests": {"cpu": cpu, "memory": "768Mi"}, "limits": {"memory": "768Mi"}},
+                "resources": {"requests": {"cpu": cpu, "memory": MEMORY}, "limits": {"memory": MEMORY}},
             }),
             env: vec![
                 crate::objects::pod::ip_variable(),
@@ -270,6 +272,17 @@ mod tests {
             labels[OWNER_LABEL],
             service["spec"]["selector"][OWNER_LABEL]
         );
+    }
+
+    #[test]
+    fn every_process_has_the_memory_of_a_coordinator() {
+        let spec = spec(None);
+        for work in [Work::Coordinate, Work::Store(4)] {
+            let deployment = serve(&spec, &[]).deployment(&owner(), "main-log", work);
+            let resources = &deployment["spec"]["template"]["spec"]["containers"][0]["resources"];
+            assert_eq!(resources["requests"]["memory"], "1Gi");
+            assert_eq!(resources["limits"]["memory"], "1Gi");
+        }
     }
 
     #[test]
