@@ -7,10 +7,10 @@ use std::time::Duration;
 use pitr_failure::Failure;
 use pitr_format::Ts;
 use pitr_foundation::time;
-use pitr_operations::verification;
+use pitr_operations::verification::{self, lost_meta};
 use pitr_storage::SharedStorage;
-use pitr_timeline::last_runs::{self, Kind};
-use pitr_timeline::{LogSource, When};
+use pitr_timeline::last_runs::{self, Kind, LastRun};
+use pitr_timeline::{LogSource, Timeline, When};
 
 use crate::{CHECK_INTERVAL, Host, Job, Load, Workspace};
 
@@ -42,7 +42,10 @@ impl<H: Host> Job<H> for Verifications {
         let storage = host.open_archive()?;
         let runs = last_runs::read(&storage).await?;
         let last = runs.iter().find(|run| run.kind == Kind::Restore);
-        if last.is_some_and(|last| is_recent(last.at.ts(), time::local_now(), self.interval)) {
+        if let Some(last) = last
+            && is_recent(last.at.ts(), time::local_now(), self.interval)
+            && !Box::pin(is_superseded(&storage, last)).await?
+        {
             return Ok(());
         }
         let archive = storage.clone();
@@ -62,11 +65,22 @@ fn is_recent(last: Ts, now: Ts, interval: Duration) -> bool {
     time::lag(now, last).max(time::lag(last, now)) < interval
 }
 
+/// The alert for a lost meta ends with the next snapshot, not only after the interval.
+async fn is_superseded(storage: &SharedStorage, last: &LastRun) -> Result<bool, Failure> {
+    if !last.is_lost_meta() {
+        return Ok(false);
+    }
+    let timeline = Timeline::open(storage.clone(), Default::default()).await?;
+    let later = lost_meta::later_snapshot(&timeline, last.moment.ts()).await?;
+    Ok(later.is_some())
+}
+
 async fn verify(storage: SharedStorage, workspace: Workspace) -> Result<(), Failure> {
     let mut timeline = workspace.timeline(storage).await?;
     // BR and restores to other times need the log files.
     timeline.ignore_sorted_parts();
-    let at = verification::random_moment(&timeline).await?;
+    let drawn = verification::random_moment(&timeline).await?;
+    let at = Box::pin(lost_meta::time_to_verify(&timeline, drawn)).await?;
     let source = LogSource::at(timeline, When::at(at));
     verification::run(source, workspace.temp_dir, None, Arc::default()).await?;
     Ok(())

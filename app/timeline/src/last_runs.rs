@@ -16,6 +16,7 @@ use pitr_storage::{SharedStorage, StorageError};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::completeness::LOST_META;
 use crate::restore_time::ReadAmounts;
 
 /// What is compared with the archive.
@@ -143,6 +144,12 @@ impl LastRun {
             read: Some(read),
             problem,
         })
+    }
+
+    /// Whether it failed because of a log file that no meta refers to.
+    pub fn is_lost_meta(&self) -> bool {
+        let problem = self.problem.as_ref();
+        problem.is_some_and(|problem| problem.starts_with(LOST_META))
     }
 
     /// In one line, for people: `passed in 12.5 s at 2026-12-21 20:48:01, for 2026-12-20 11:02:09`.

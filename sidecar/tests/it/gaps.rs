@@ -3,10 +3,14 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use pitr_format::object_name::META_INDEX_DIR;
+use pitr_format::claim::CLAIM_DIR;
+use pitr_format::object_name::{META_DIR, META_INDEX_DIR};
+use pitr_lifecycle::steps::Sealing;
+use pitr_lifecycle::{Setup, Step, World};
 
 use crate::archives::copy;
 use crate::command::{Ran, tikv_pitr};
+use crate::modelled::Modelled;
 use crate::system::{Client, Cluster, Sidecar, Storage, load};
 
 /// An archive of several flushes of one store, written by two sidecars one after the other.
@@ -179,4 +183,29 @@ fn what_an_earlier_look_kept_never_stands_for_an_object_that_is_gone() {
     assert_eq!(first["completeness"], gaps(&archive).json()["completeness"]);
     remove(&meta);
     assert_eq!(gaps(&archive).code, 22);
+}
+
+#[test]
+fn a_log_file_without_a_meta_exits_with_23_unless_serve_supervised_the_log() {
+    let mut archive = Modelled {
+        world: World::new(Setup {
+            is_written_by_tikv: true,
+            ..Setup::default()
+        }),
+        storage: Storage::new(),
+    };
+    for key in 64..67 {
+        archive.steps(&[Step::Write(key), Step::FlushSealed(Sealing::Later)]);
+    }
+    let (url, at) = (archive.storage.url(), archive.world.checkpoint.to_string());
+    let verify = || tikv_pitr(&["verify", "restore", "-s", &url, "--at", &at]);
+
+    remove(&archive.files(META_DIR, ".meta")[1]);
+    let warned = verify();
+    assert_eq!(warned.code, 0, "{}{}", warned.stdout, warned.stderr);
+
+    for claim in archive.files(CLAIM_DIR, "") {
+        remove(&claim);
+    }
+    verify().fails_with(23, &["a meta is probably lost"]);
 }

@@ -18,6 +18,8 @@ use pitr_proto::backup::storage_backend::Backend;
 use pitr_proto::backup::{AzureBlobStorage, Gcs, Local, S3, StorageBackend};
 use pitr_storage::{Location, SharedStorage};
 use pitr_timeline::base::{self, Snapshot, SnapshotState};
+use pitr_timeline::completeness::has_unsupervised_period;
+use pitr_timeline::last_runs::{self, LastRun};
 use pitr_timeline::snapshot_head::Head;
 use pitr_timeline::{Timeline, lineage, snapshot_folders};
 use tokio::time::Instant;
@@ -124,7 +126,7 @@ pub async fn is_needed(
     age: Option<Duration>,
 ) -> Result<bool, Failure> {
     let inventory = timeline.inventory(None).await?;
-    if has_lost_seal(timeline, &inventory.facts).await? {
+    if has_lost_seal_or_meta(timeline, &inventory.facts).await? {
         return Ok(true);
     }
 
@@ -143,18 +145,33 @@ pub async fn is_needed(
     Ok(newest.is_none_or(|newest| newest >= max_age))
 }
 
-/// Whether the log since the newest snapshot has lost a seal. Every later restore would be unproven.
-async fn has_lost_seal(timeline: &Timeline, facts: &Facts) -> Result<bool, Failure> {
+/// Whether the log since the newest snapshot has lost a seal, or probably a meta. Every later restore would be unproven.
+async fn has_lost_seal_or_meta(timeline: &Timeline, facts: &Facts) -> Result<bool, Failure> {
     let newest = facts.snapshots.last();
     let since = newest.map_or(facts.log_start, |origin| origin.at);
-    Ok(seals::is_lost_after(timeline.archive(), since).await?)
+    Ok(seals::is_lost_after(timeline.archive(), since).await?
+        || Box::pin(has_lost_meta(timeline, facts)).await?)
 }
 
-/// Whether the verdict or a lost seal asks for a snapshot, in an archive that gets one without a schedule.
+/// Whether the last verification has reported a lost meta, and no snapshot is later than the verified time.
+async fn has_lost_meta(timeline: &Timeline, facts: &Facts) -> Result<bool, Failure> {
+    if !has_unsupervised_period(timeline.archive()) {
+        return Ok(false);
+    }
+    let is_open = |run: &LastRun| {
+        let at = run.moment.ts();
+        // A time beyond the log comes from a damaged result, and no snapshot might ever be later.
+        Some(at) <= facts.log_end && facts.snapshots.iter().all(|origin| origin.at <= at)
+    };
+    let runs = last_runs::read(timeline.storage()).await?;
+    Ok(runs.iter().any(|run| run.is_lost_meta() && is_open(run)))
+}
+
+/// Whether the verdict, a lost seal or a lost meta asks for a snapshot, in an archive that gets one without a schedule.
 pub async fn needs_replacement(timeline: &Timeline) -> Result<bool, Failure> {
     let inventory = timeline.inventory(None).await?;
     let facts = &inventory.facts;
-    let is_due = facts.needs_snapshot().is_some() || has_lost_seal(timeline, facts).await?;
+    let is_due = facts.needs_snapshot().is_some() || has_lost_seal_or_meta(timeline, facts).await?;
     Ok(is_due
         && match inventory.snapshots.last() {
             // Another one of the same keys would be useless too.

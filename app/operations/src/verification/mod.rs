@@ -16,6 +16,7 @@ pub mod difference;
 pub mod differing_keys;
 mod live_cluster;
 pub(crate) mod long_term;
+pub mod lost_meta;
 mod partition_checks;
 pub(crate) mod replayed_state;
 mod scratch_restore;

@@ -53,21 +53,25 @@ pub(super) async fn restore(
         Err(failure) if failure.code == Code::NothingToRestore => return Ok(None),
         restored => restored?,
     };
-    // A standby follows a running job, but a recorded change needs a snapshot. Another load would not recover a lost meta, so the
-    // promotion reports that.
     let missing = restored.plan.known_missing_changes();
-    let needs_reload = |problem: &Failure| match problem.code {
-        Code::TidbNotVerified => false,
-        Code::RestoredAroundGaps => missing.is_some(),
-        _ => true,
-    };
-    let problem = restored.problem.clone().filter(needs_reload);
+    let problem = reason_to_reload(restored.problem.clone(), missing);
     Ok(Some(Loaded {
         keys: restored.log_report().map_or(0, |report| report.keys),
         volumes: restored.written.volumes.into_iter().collect(),
-        problem: problem.or(missing),
+        problem,
         state: restored.plan,
     }))
+}
+
+/// A standby follows a running job, but a recorded change needs a snapshot. Another load would not recover a lost meta, so the
+/// promotion reports that.
+fn reason_to_reload(problem: Option<Failure>, known_missing: Option<Failure>) -> Option<Failure> {
+    let needs_reload = |problem: &Failure| match problem.code {
+        Code::TidbNotVerified => false,
+        Code::RestoredAroundGaps => known_missing.is_some(),
+        _ => true,
+    };
+    problem.filter(needs_reload).or(known_missing)
 }
 
 pub(super) struct RegisteredImport {
@@ -134,5 +138,28 @@ impl Import for RegisteredImport {
             self.registration.complete(None).await;
         }
         self.registration.leave().await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_lost_meta_or_a_running_job_alone_needs_no_reload() {
+        let failure = |code, what: &str| Some(Failure::new(code, what));
+        let missing = failure(Code::RestoredAroundGaps, "a range was deleted");
+        let unverified = failure(Code::RestoredAroundGaps, "restored, but unverified");
+        let running = failure(Code::TidbNotVerified, "a job is running");
+        let differs = failure(Code::TargetDiffers, "the target differs");
+
+        assert_eq!(reason_to_reload(unverified.clone(), None), None);
+        assert_eq!(reason_to_reload(running.clone(), None), None);
+        assert_eq!(reason_to_reload(differs.clone(), None), differs);
+        assert_eq!(
+            reason_to_reload(unverified.clone(), missing.clone()),
+            unverified
+        );
+        assert_eq!(reason_to_reload(running, missing.clone()), missing);
     }
 }

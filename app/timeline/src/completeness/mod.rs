@@ -24,6 +24,9 @@ use crate::recovery_window::{ArchiveFacts, DamagedSnapshot};
 /// TiKV takes the time in the name of a meta before it closes the files of that flush, so their records may be later.
 const FLUSH_MARGIN_MS: u64 = 60 * 1000;
 
+/// How the failure for a log file without a meta begins. Stored results of verifications are recognized by it.
+pub(crate) const LOST_META: &str = "a meta is probably lost";
+
 /// The verdict on an archive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
@@ -275,7 +278,7 @@ impl Completeness {
                 .is_none_or(|since| oldest_change(log).is_some_and(|oldest| oldest <= since))
         };
         let log = self.logs_without_meta.iter().find(is_unsupervised)?;
-        let what = format!("a meta is probably lost: no meta refers to the log file {log}");
+        let what = format!("{LOST_META}: no meta refers to the log file {log}");
         let failure = Failure::new(Code::RestoredAroundGaps, what).at(&self.archive);
         Some(failure.action(
             "copy the missing file of `v1/backupmeta` back, or specify a full backup that is later than this log file, and repeat the \
@@ -284,11 +287,17 @@ impl Completeness {
     }
 }
 
+/// Whether a part of the log may be older than the supervision by `serve`. Only there a log file without a meta is a failure.
+pub fn has_unsupervised_period(archive: &Archive) -> bool {
+    supervised_since(archive).is_none_or(|since| since > archive.info.log_min())
+}
+
 fn supervised_since(archive: &Archive) -> Option<Ts> {
     let seals = &archive.catalog().seals;
     if seals.is_empty() {
-        // A claim does not record when it was first taken.
-        return archive.claim().map(|_| Ts::ZERO);
+        // Sidecars write no seals. A claim without terms does not record when it was first taken.
+        let first = archive.claim()?.terms.first();
+        return Some(first.map_or(Ts::ZERO, |term| term.from));
     }
     Some(seals.from)
 }
@@ -340,4 +349,41 @@ fn refusing_gap(findings: &verdict::Verdict, start: Option<Ts>, until: Ts) -> Op
     }
     let damage = Damage::new(BACKUP_META, "the object is missing");
     Some(Gap::new((Ts::ZERO, until), Cause::Damaged(damage)))
+}
+
+#[cfg(test)]
+mod tests {
+    use pitr_format::object_name::{Generation, MetaName, log_folder};
+    use pitr_foundation::ranges;
+
+    use super::*;
+    use crate::fixture;
+
+    #[tokio::test]
+    async fn a_meta_refers_to_a_log_file_if_its_name_is_at_most_a_minute_older_than_the_interval() {
+        let at = |ms: u64| Ts::compose(1_800_000_000_000 + ms, 0);
+        let (after, record, up_to) = (at(100_000), at(100_001), at(200_000));
+        let gap = Gap::new((after, up_to), Cause::Unsealed);
+        let unproven = [Interval::of_unproven(&gap, up_to)];
+        let log = format!("{}1/{}-0.log", log_folder(record), record.get());
+
+        for (flush_ts, expected) in [(at(40_000), vec![]), (at(39_999), vec![log.clone()])] {
+            let storage = fixture::log(at(0), true, ranges::everything()).await;
+            let timeline = fixture::open(&storage).await;
+            let meta = MetaName {
+                flush_ts,
+                store_id: Some(1),
+                min_begin_ts: record,
+                min_ts: record,
+                max_ts: record,
+                flags: Some(0),
+                generation: Generation::G4,
+            };
+            for path in [meta.write(), log.clone()] {
+                storage.put(&path, vec![0_u8].into()).await.unwrap();
+            }
+            let found = find_logs_without_meta(timeline.archive(), &unproven, at(0)).await;
+            assert_eq!(found.unwrap(), expected);
+        }
+    }
 }

@@ -1,11 +1,14 @@
 //! The proof of a log that TiKV writes.
 
+use std::sync::Arc;
+use std::time::Duration;
+
 use pitr_archive::seals::Sealer;
 use pitr_archive::verdict::Grade;
 use pitr_archive::{Archive, Env, Window, meta_index, plan};
 use pitr_copy::{Copier, Options};
-use pitr_failure::{Exit, Failure};
-use pitr_format::claim::CLAIM_DIR;
+use pitr_failure::{Code, Exit, Failure};
+use pitr_format::claim::{self, CLAIM_DIR};
 use pitr_format::meta::{decode_metadata, encode_metadata};
 use pitr_format::object_name::{META_DIR, MetaName, checkpoint_path};
 use pitr_format::seal::{Counters, Round, SEALS_DIR, StoreReading};
@@ -13,9 +16,12 @@ use pitr_format::{Ts, checkpoint_ts};
 use pitr_lifecycle::steps::{Command, Reader, Sealing, Time, UndatedName};
 use pitr_lifecycle::{Setup, Step, World};
 use pitr_operations::log::lost_history;
-use pitr_operations::snapshot::due;
+use pitr_operations::snapshot::{derived_snapshot, due};
+use pitr_operations::verification::lost_meta;
 use pitr_timeline::assessment::find_gaps;
 use pitr_timeline::completeness::{Completeness, Verdict};
+use pitr_timeline::last_runs::{self, Kind, LastRun};
+use pitr_timeline::restore_time::ReadAmounts;
 use pitr_timeline::{LogSource, Timeline, When};
 
 /// A log with one write in each flush.
@@ -345,6 +351,85 @@ fn a_log_file_without_a_meta_leaves_a_restore_unverified_if_it_is_older_than_the
 
     world.storage.contents().repair();
     assert_eq!(missing_changes(&world, end), None);
+}
+
+/// Removes the second meta, and lets sidecars claim the archive at `claimed`.
+fn lose_meta_and_claim(world: &World, claimed: Ts) {
+    let mut taken = timeline(world).archive().claim().unwrap().clone();
+    taken.by_stores = false;
+    taken.begin_term(claimed);
+    let encoded = claim::encode(&taken).unwrap();
+    let meta = paths(world, META_DIR).remove(1);
+    let mut contents = world.storage.contents();
+    contents.harm(&meta, None);
+    contents.harm(&claim::path(1), Some(encoded));
+}
+
+#[test]
+fn without_seals_a_lost_meta_is_a_failure_only_before_the_first_claim() {
+    let mut world = log(&[Sealing::Later]);
+    let before = world.checkpoint;
+    let flush = Step::FlushSealed(Sealing::Later);
+    world.run(&[Step::Write(65), flush]).unwrap();
+    let flush = Step::FlushSealed(Sealing::Later);
+    world.run(&[Step::Write(66), flush]).unwrap();
+    let end = world.checkpoint;
+
+    for (claimed, expected) in [(before, None), (end, Some(Exit::Unverified))] {
+        lose_meta_and_claim(&world, claimed);
+        assert_eq!(gaps(&world).logs_without_meta.len(), 1);
+        let exit = missing_changes(&world, end).map(|lost| lost.exit());
+        assert_eq!(exit, expected);
+        world.storage.contents().repair();
+    }
+}
+
+#[test]
+fn a_lost_meta_is_not_hidden_by_a_derived_snapshot_and_its_alert_ends_with_one_of_the_cluster() {
+    let mut world = log(&[Sealing::Later; 3]);
+    let end = world.checkpoint;
+    let is_due = |world: &World| {
+        let timeline = timeline(world);
+        world.block_on(due::needs_replacement(&timeline)).unwrap()
+    };
+    let verified_time = |world: &World| {
+        let timeline = timeline(world);
+        world
+            .block_on(lost_meta::time_to_verify(&timeline, end))
+            .unwrap()
+    };
+
+    lose_meta_and_claim(&world, end);
+    let temp = tempfile::tempdir().unwrap();
+    let source = LogSource::whole(timeline(&world));
+    let making = derived_snapshot::make(source, temp.path().to_owned(), Arc::default());
+    let refusal = world.block_on(Box::pin(making)).unwrap_err();
+    assert_eq!(refusal.code, Code::LogNotProven);
+    assert_eq!((is_due(&world), verified_time(&world)), (false, end));
+
+    let lost = missing_changes(&world, end).unwrap();
+    let read = ReadAmounts {
+        snapshot_bytes: 0,
+        log_bytes: 1,
+        log_milliseconds: 1,
+    };
+    let run = LastRun::of(Kind::Restore, end, read, Duration::ZERO, Err(&lost)).unwrap();
+    world.block_on(last_runs::keep(&world.shared(), &run));
+    assert!(run.is_lost_meta() && is_due(&world));
+
+    // The steps of the model expect an intact archive.
+    world.storage.contents().repair();
+    let flush = Step::FlushSealed(Sealing::Later);
+    world
+        .run(&[Step::Snapshot, Step::Write(70), flush])
+        .unwrap();
+    assert_eq!(verified_time(&world), end);
+
+    lose_meta_and_claim(&world, end);
+    let later = verified_time(&world);
+    assert!(later > end && !is_due(&world));
+    assert_eq!(missing_changes(&world, later), None);
+    assert_eq!(missing_changes(&world, end), Some(lost));
 }
 
 #[test]

@@ -289,6 +289,7 @@ impl Cause<'_> {
             Cause::NoSnapshot(defect) | Cause::Refused(defect) | Cause::Inexact(defect) | Cause::Unproven(defect) => {
                 with_archive(&defect.action)
             }
+            Cause::VerificationFailed(run) if run.is_lost_meta() => "copy the missing file of `v1/backupmeta` back, or wait for the snapshot that `serve` takes; then verify the latest time".into(),
             Cause::VerificationFailed(_) => format!("check the archive with `tikv-pitr verify data -s {url}`, then verify again").into(),
             Cause::DamagedSnapshot(_) => advice!["recover the object with `tikv-pitr archive repair -s {url} --from COPY`; if there is no other snapshot, take \
                  one: ", command!["snapshot create", Cluster, "--task-name {name}"]],
