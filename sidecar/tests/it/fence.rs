@@ -191,11 +191,8 @@ fn a_sidecar_that_was_killed_is_replaced_at_once_on_its_machine_and_nothing_is_l
         member(&keys).is_some_and(|member| member["address"] == second.address())
     });
     // It does not wait until the lease ends by itself.
-    let said = second.said();
-    assert!(
-        said.contains("is no longer running; revoking its lease"),
-        "{said}"
-    );
+    let revoked = "is no longer running; revoking its lease";
+    wait_until(revoked, || second.said().contains(revoked));
     cluster.wait_checkpoint(client.now());
     second.stop();
     assert_restores(&cluster, &archive, &Cluster::start());

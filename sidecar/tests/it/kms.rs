@@ -258,7 +258,8 @@ fn serve_waits_while_the_kms_denies_access_and_refuses_a_wrong_key() {
     kms.vault.is_denied.store(true, Relaxed);
     let waiting = serve("right");
     waiting.wait_status("the start of the log: ");
-    assert!(waiting.said().contains("AccessDeniedException"));
+    let denied = "AccessDeniedException";
+    wait_until(denied, || waiting.said().contains(denied));
     kms.vault.is_denied.store(false, Relaxed);
     wait_until("it is healthy", || {
         waiting.page("/healthz").contains("200 OK")

@@ -100,8 +100,8 @@ fn serve_gives_a_running_log_the_keys_with_which_it_is_restarted() {
     let new = bucket.url().replace(SECRETS[2], "new-token");
     let serve = Sidecar::start_with_args(&cluster, "", &["-s", &new]);
     cluster.wait_checkpoint(client.now());
-    let said = serve.said();
-    assert!(said.contains("with the new credentials"), "{said}");
+    let replaced = "with the new credentials";
+    wait_until(replaced, || serve.said().contains(replaced));
 }
 
 #[test]

@@ -250,7 +250,8 @@ fn without_a_store_tikv_writes_the_log_and_log_start_detects_that() {
     let serve =
         Sidecar::start_without_address(&cluster, &format!("storage.url = {:?}", archive.url()));
     wait_until("the first snapshot", || snapshots(&archive).len() == 1);
-    assert!(serve.said().contains("coordinating TiKV's own log backup"));
+    let role = "coordinating TiKV's own log backup";
+    wait_until(role, || serve.said().contains(role));
     serve.stop();
 }
 
@@ -291,7 +292,8 @@ fn a_first_snapshot_that_fails_is_reported_and_retried() {
         let status = cluster.run(&["log", "status"]);
         status.code != 0 && status.stdout.contains("its first snapshot fails")
     });
-    assert!(process.said().contains("only these keys are protected"));
+    let warning = "only these keys are protected";
+    wait_until(warning, || process.said().contains(warning));
     std::fs::remove_file(obstacle).unwrap();
     wait_until("the first snapshot", || snapshots(&archive).len() == 1);
 }

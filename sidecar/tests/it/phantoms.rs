@@ -211,6 +211,9 @@ fn assert_survives(splits: &[&str]) {
         client.write(&load(round));
         checkpoint(&cluster) >= after
     });
+    wait_until("both repairs are logged", || {
+        keys.iter().all(|key| repairs(&sidecar, &client, key) > 0)
+    });
     let repaired = keys.map(|key| repairs(&sidecar, &client, key));
     assert_eq!(repaired, [1, 1], "{}", sidecar.said());
     sidecar.stop();
@@ -267,6 +270,7 @@ fn a_phantom_lock_that_another_change_stream_keeps_is_named_until_the_region_spl
     let after = client.now();
     // Registering anew did not help, and is not tried again.
     sidecar.wait_status("phantom lock");
+    wait_until("a repair is logged", || repairs(&sidecar, &client, key) > 0);
     // On a busy machine a store may stand still for as long without a phantom; that was at another timestamp.
     let repaired = repaired_at(&sidecar, &client, key);
     let last = repaired.last().expect("a repair");

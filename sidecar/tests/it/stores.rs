@@ -30,12 +30,11 @@ fn the_lock_of_a_dead_client_holds_the_checkpoint_no_longer_and_a_live_one_is_na
     let dead = client.lock_for("dead", Duration::from_millis(500));
     client.write(&load(2));
     cluster.wait_checkpoint(client.now());
-    let said = sidecar.said();
-    assert!(
+    wait_until("the log names the resolved lock", || {
+        let said = sidecar.said();
         said.contains("resolving locks that a client left behind")
-            && said.contains(&dead.to_string()),
-        "{said}"
-    );
+            && said.contains(&dead.to_string())
+    });
 
     let start_ts = client.lock("held");
     client.write(&load(3));

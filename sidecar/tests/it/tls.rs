@@ -159,8 +159,8 @@ fn certificates_are_changed_under_a_running_sidecar_without_a_gap() {
     let client = Client::of(&source);
     client.write(&load(2));
     source.wait_checkpoint(client.now());
-    let said = sidecar.said();
-    assert!(said.contains("change stream ended"), "{said}");
+    let ended = "change stream ended";
+    wait_until(ended, || sidecar.said().contains(ended));
     site.trust("person", &[&old]);
     let stranger = source.run(&["log", "status", "--json"]);
     stranger.fails_with(75, &["PITR1101", "not signed by the configured CA"]);

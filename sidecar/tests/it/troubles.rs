@@ -120,11 +120,8 @@ fn a_log_continues_after_history_that_gc_removed_and_a_snapshot_follows() {
     let sidecar = Sidecar::start(&source);
     client.write(&load(3));
     source.wait_checkpoint(client.now());
-    assert!(
-        sidecar
-            .said()
-            .contains("GC removed history that the log needed")
-    );
+    let lost = "GC removed history that the log needed";
+    wait_until(lost, || sidecar.said().contains(lost));
     let broken = "tikv_log_backup_fatal_errors{type=\"PITR:Gap\"} 1\n";
     assert!(sidecar.page("/metrics").contains(broken));
     let notes = source.log_status()["notes"].to_string();

@@ -187,7 +187,7 @@ class Operator(OperatorTest):
         restore = {"source": {"protectedCluster": "main"}, "target": encrypted}
         self.apply(self.location(), self.protected(source), self.object("Restore", "drill", restore))
         self.wait("restore/drill", "Complete")
-        self.assertIn("has joined a restore", worker.log.read_text())
+        wait_until("the worker logs that it has joined", 60, lambda: "has joined a restore" in worker.log.read_text())
         self.assertNotIn("cannot take part", worker.log.read_text())
         worker.kill()
         keys = "&".join(f"{key}={folder / name}.pem" for key, name in (("ca", "ca"), ("cert", "cert"), ("key", "key")))

@@ -29,7 +29,7 @@ fn a_sidecar_whose_common_name_a_store_does_not_allow_says_so_and_goes_on_with_a
     wait_until("the store refuses, and the page says so", || {
         page(&source, &sidecar).to_string().contains(refused)
     });
-    assert!(sidecar.said().contains(refused), "{}", sidecar.said());
+    wait_until(refused, || sidecar.said().contains(refused));
     wait_until("`log status` says so", || {
         source.log_status().to_string().contains(refused)
     });
