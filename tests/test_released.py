@@ -2,6 +2,7 @@
 
 import hashlib
 import json
+import os
 import pathlib
 import re
 import shutil
@@ -15,12 +16,14 @@ from harness.workplace import Workplace
 ROOT = pathlib.Path(__file__).resolve().parent.parent
 RELEASED = ROOT / "tests" / "released"
 TRAITS = RELEASED / "traits" / "src"
+# It is the engine of the latest release until it has to change; see tests/released/README.md.
+EXAMPLE = ROOT / "examples" / "toy-engine"
 # By name and not by path, because the crates were in other folders in some releases.
-LIBRARIES = {"archive", "budget", "env", "format", "observer", "proto", "restore-worker", "storage"}
+LIBRARIES = {"archive", "budget", "capture", "encryption", "env", "format", "observer", "proto", "restore-worker", "storage"}
 
 
 def frozen_sources() -> list[pathlib.Path]:
-    return [*RELEASED.glob("toy-engine-*/**/*.rs"), *TRAITS.glob("release_*/**/*.rs"), TRAITS / "grpc_server.rs"]
+    return [*RELEASED.glob("toy-engine-*/**/*.rs"), *EXAMPLE.rglob("*.rs"), *TRAITS.glob("release_*/**/*.rs"), TRAITS / "grpc_server.rs"]
 
 
 def releases() -> list[str]:
@@ -49,7 +52,7 @@ class Released(unittest.TestCase):
     def test_frozen_sources_are_unchanged(self) -> None:
         lines = (RELEASED / "SHA256SUMS").read_text().splitlines()
         recorded = {name: digest for digest, name in map(str.split, lines)}
-        actual = {path.relative_to(RELEASED).as_posix(): hashlib.sha256(path.read_bytes()).hexdigest() for path in frozen_sources()}
+        actual = {os.path.relpath(path, RELEASED): hashlib.sha256(path.read_bytes()).hexdigest() for path in frozen_sources()}
         different = sorted(name for name in recorded.keys() | actual.keys() if recorded.get(name) != actual.get(name))
         self.assertEqual(different, [], "fix the library instead of these files; see tests/released/README.md")
 

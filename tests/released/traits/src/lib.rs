@@ -9,4 +9,6 @@ mod grpc_server;
 
 pub mod release_014bde40;
 pub mod release_41c4b89;
+pub mod release_4f1170cf;
 pub mod release_b4ca147;
+pub mod release_f2dccb1b;
