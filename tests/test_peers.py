@@ -61,6 +61,15 @@ class Peers(unittest.TestCase):
                 for arguments in (["build", "br"], ["path", "br"], ["build", "br", "pd"]):
                     self.assertEqual(self.interop(*arguments, **errors).returncode, 1, arguments)
 
+    def test_the_programs_of_tidb_are_absent_without_a_tikv_server_and_required_with_one(self) -> None:
+        for peer in ("tidb", "dumpling", "pdfront"):
+            with self.subTest(peer):
+                without = self.interop("path", peer)
+                self.assertEqual(without.returncode, ABSENT, without.stderr)
+                self.assertIn("TIKV_SERVER", without.stderr)
+                self.assertEqual(self.interop("path", peer, TIKV_SERVER="tikv-server").returncode, 1)
+                self.assertEqual([self.interop(verb, peer).returncode for verb in ("build", "path")], [0, 0])
+
     def test_a_supplied_program_is_used_and_a_wrong_path_is_a_failure(self) -> None:
         program = self.home / "go"
         self.assertEqual(self.interop("build", "br", BR=str(program)).returncode, 0)
