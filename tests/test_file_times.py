@@ -65,3 +65,9 @@ class FileTimes(unittest.TestCase):
         self.clone("two", data="a")
         self.assertEqual(self.build(), ("two 1", True))
         self.assertEqual(self.ci_run("one"), ("one 2", True))
+
+    def test_a_damaged_record_only_costs_a_build(self) -> None:
+        self.ci_run("one")
+        (self.target / "file-times.json").write_text("")
+        self.assertEqual(self.ci_run("one"), ("one 2", True))
+        self.assertEqual(self.ci_run("one"), ("one 2", False))
