@@ -21,6 +21,8 @@ use crate::tls::Security;
 pub(crate) const MAX_MESSAGE: usize = 256 << 20;
 /// One attempt of one call.
 pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(20);
+/// One attempt of a call that processes a whole region or file. The keepalive of the channel detects a dead store much sooner.
+pub(crate) const LONG_CALL: Duration = Duration::from_secs(300);
 
 /// Calls [`CounterPublisher::publish`] once, and ignores a failure.
 pub async fn publish_counters(security: &Security, address: &str) {

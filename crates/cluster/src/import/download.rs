@@ -3,7 +3,8 @@
 use pitr_proto::import_sstpb as pb;
 use tokio::time::timeout;
 
-use super::{ImportClient, ImportError, LONG_CALL};
+use super::{ImportClient, ImportError};
+use crate::stores::LONG_CALL;
 
 impl ImportClient {
     /// One store fetches the object that the request names, and writes what the request selects of it into the file that

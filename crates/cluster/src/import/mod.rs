@@ -26,14 +26,12 @@ use self::pace::Pace;
 use crate::kv::region_error_text;
 use crate::net::describe;
 use crate::pd::Region;
-use crate::stores::{CALL_TIMEOUT, StoreChannels, StoreError};
+use crate::stores::{CALL_TIMEOUT, LONG_CALL, StoreChannels, StoreError};
 
 /// Bytes per upload message.
 const CHUNK: usize = 1 << 20;
 /// Messages read ahead of the transport.
 const CHUNKS_AHEAD: usize = 4;
-/// An upload of one file, an ingest behind a busy store.
-const LONG_CALL: Duration = Duration::from_secs(300);
 
 /// Failure of an import call.
 #[derive(Clone, Debug, thiserror::Error)]

@@ -16,6 +16,7 @@ use super::region_call::{RegionAnswer, end_at, unary};
 use super::scan::KvClient;
 use super::visit::{RegionVisit, Visited};
 use crate::pd::Region;
+use crate::stores::LONG_CALL;
 
 const CHECKSUM_CALL: &str = "Coprocessor";
 const CHECKSUM_REQUEST_TYPE: i64 = 105;
@@ -136,6 +137,8 @@ impl KvClient {
             let request = Request {
                 context: Some(kvrpcpb::Context {
                     not_fill_cache: true,
+                    // By default, TiKV gives up after 60 s, including the time in its queue.
+                    max_execution_duration_ms: LONG_CALL.as_millis() as u64,
                     ..context
                 }),
                 tp: CHECKSUM_REQUEST_TYPE,
@@ -148,7 +151,9 @@ impl KvClient {
             unary::<_, Response>(channel, "/tikvpb.Tikv/Coprocessor", request)
         };
 
-        match self.attempt(CHECKSUM_CALL, &region, &ask).await? {
+        // TiKV completes a request that its client has abandoned, so an early retry would only add to its load.
+        let attempt = self.attempt_within(LONG_CALL, CHECKSUM_CALL, &region, &ask);
+        match attempt.await? {
             Ok(answer) => answer.into_checksum().map(Visited::Done),
             Err(reason) => Ok(Visited::Retry(reason)),
         }

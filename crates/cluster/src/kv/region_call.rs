@@ -2,6 +2,7 @@
 //! are found.
 
 use std::future::Future;
+use std::time::Duration;
 
 use bytes::Bytes;
 use pitr_format::EncodedKey;
@@ -9,7 +10,7 @@ use pitr_format::key::first_user_key;
 use pitr_proto::tikvpb::tikv_client::TikvClient;
 use pitr_proto::{errorpb, kvrpcpb};
 use prost::Message;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tonic::client::Grpc;
 use tonic::codegen::http::uri::PathAndQuery;
 use tonic::transport::Channel;
@@ -21,7 +22,7 @@ use super::scan::KvClient;
 use crate::backoff::Backoff;
 use crate::net::describe;
 use crate::pd::Region;
-use crate::stores::{CALL_TIMEOUT, MAX_MESSAGE};
+use crate::stores::{CALL_TIMEOUT, LONG_CALL, MAX_MESSAGE};
 
 /// About 30 s with the region backoff.
 const ATTEMPTS: u32 = 20;
@@ -96,6 +97,7 @@ impl KvClient {
         let encoded = EncodedKey::encode(key);
         let mut backoff = Backoff::for_regions(key.len() as u64);
         let mut last = String::new();
+        let mut time_limit = CALL_TIMEOUT;
         while backoff.attempts() < ATTEMPTS {
             let cache = self.last_region.as_ref();
             let cached = cache
@@ -105,7 +107,8 @@ impl KvClient {
                 Some(region) if region.range().contains(encoded.as_bytes()) => region,
                 _ => self.pd().region_of(encoded.as_bytes()).await?,
             };
-            last = match self.attempt(call, &region, &run).await? {
+            let began = Instant::now();
+            last = match self.attempt_within(time_limit, call, &region, &run).await? {
                 Ok(answer) => {
                     if let Some(cache) = cache {
                         *cache.lock() = Some(region.clone());
@@ -114,13 +117,23 @@ impl KvClient {
                 }
                 Err(text) => text,
             };
+            let delay = backoff.next_delay();
+
+            // Even one page may take a pass over the whole region, if its keys are deleted. Each attempt starts from the beginning, so
+            // the same limit would expire again.
+            if began.elapsed() >= time_limit {
+                if time_limit == LONG_CALL {
+                    break;
+                }
+                time_limit = LONG_CALL.min(2 * time_limit);
+            }
             tracing::debug!(call, region = region.meta.id, reason = %last, "trying again");
-            sleep(backoff.next_delay()).await;
+            sleep(delay).await;
         }
         Err(KvError::Exhausted {
             call,
             key: hex(key),
-            attempts: ATTEMPTS,
+            attempts: backoff.attempts(),
             last,
         })
     }
@@ -138,12 +151,28 @@ impl KvClient {
         F: Fn(Channel, kvrpcpb::Context, &Region) -> Fut,
         Fut: Future<Output = Result<Response<T>, Status>>,
     {
+        self.attempt_within(CALL_TIMEOUT, call, region, run).await
+    }
+
+    /// [`KvClient::attempt`] with another time limit.
+    pub(super) async fn attempt_within<T, F, Fut>(
+        &self,
+        time_limit: Duration,
+        call: &'static str,
+        region: &Region,
+        run: &F,
+    ) -> Result<Result<T, String>, KvError>
+    where
+        T: RegionAnswer,
+        F: Fn(Channel, kvrpcpb::Context, &Region) -> Fut,
+        Fut: Future<Output = Result<Response<T>, Status>>,
+    {
         let Some(leader) = region.leader else {
             return Ok(Err("the region has no leader".to_owned()));
         };
         let store_id = leader.store_id;
         let channel = self.stores.of(store_id).await?;
-        match timeout(CALL_TIMEOUT, run(channel, context_of(region), region)).await {
+        match timeout(time_limit, run(channel, context_of(region), region)).await {
             Ok(Ok(answer)) => {
                 let answer = answer.into_inner();
                 Ok(match answer.region_error() {

@@ -9,6 +9,7 @@ mod golden;
 mod members;
 mod pd;
 mod registry;
+mod slow_stores;
 mod store;
 mod stream;
 mod tls;

@@ -254,10 +254,18 @@ impl Pd for Member {
 
     async fn get_region(
         &self,
-        _: Request<GetRegionRequest>,
+        request: Request<GetRegionRequest>,
     ) -> Result<Response<GetRegionResponse>, Status> {
+        let key = request.into_inner().region_key;
+        let only_key = EncodedRange::new(key.clone(), [&key[..], &[0]].concat());
+        let found = self
+            .page_of_regions(&[only_key], 1)
+            .pop()
+            .unwrap_or_default();
         Ok(Response::new(GetRegionResponse {
             header: self.header()?,
+            region: found.region,
+            leader: found.leader,
             ..Default::default()
         }))
     }

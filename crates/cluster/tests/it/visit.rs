@@ -44,7 +44,7 @@ fn region(range: Range<u8>, store_id: u64) -> metapb::Region {
 }
 
 /// Twenty regions of ten keys each, led by stores 1 and 2 in turn.
-async fn twenty_regions() -> (Arc<Shared>, Arc<PdClient>) {
+pub async fn twenty_regions() -> (Arc<Shared>, Arc<PdClient>) {
     let (shared, _) = cluster().await;
     let regions = (0..20u8).map(|n| region(n * 10..n * 10 + 10, u64::from(n % 2) + 1));
     *shared.regions.lock() = regions.collect();
