@@ -76,7 +76,7 @@ lint: setup
 	else echo 'lint: cargo-deny is not installed; licences and sources are not checked'; fi
 	@$(PITR_VENV)/bin/pip install --quiet --disable-pip-version-check --only-binary :all: ruff==0.17.7 mypy==2.4.1
 	$(PITR_VENV)/bin/ruff check --no-cache
-	MYPYPATH=tests $(PITR_VENV)/bin/mypy --strict --follow-imports silent --cache-dir /dev/null --scripts-are-modules scripts/file-times scripts/rocksdb scripts/tests tests/runner \
+	MYPYPATH=tests $(PITR_VENV)/bin/mypy --strict --follow-imports silent --cache-dir /dev/null --scripts-are-modules scripts/checkout scripts/rocksdb scripts/tests tests/runner \
 	tests/chaos tests/shipped tests/interop/pd/against_large_tasks.py tests/interop/benchmarks/{bare_restore,cluster,cost,large_volume,overhead,scale,scale_cases,scale_cluster,scale_restore,table_export}.py \
 	tests/interop/tidb/{against_ddl,against_tables,against_undo,answers,archives,dump,judge,record,schemas,session,statements,stored,table_workload}.py tests/test_{tables,tables_export,table_guides}.py \
 	tests/interop/juicefs/{accidents,against_accidents,against_successive_undos,against_typed_paths,user}.py --untyped-calls-exclude harness --untyped-calls-exclude interop.launchers

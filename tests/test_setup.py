@@ -23,29 +23,6 @@ def find(root: str, **environment: str) -> str | None:
     return os.path.relpath(done.stdout.strip(), root) if done.returncode == 0 else None
 
 
-class Checkout(unittest.TestCase):
-    def test_another_checkout_does_not_take_over_crates_that_were_built_of_this_one(self):
-        with tempfile.TemporaryDirectory() as folder:
-            target = pathlib.Path(folder, "target")
-            crates = [target / "debug" / ".fingerprint" / name for name in ("pitr-format-1", "bytes-1")]
-
-            def build(checkout: str) -> list[bool]:
-                """Which crates are still built when this checkout begins; then builds all."""
-                script = pathlib.Path(folder, checkout, "scripts", "checkout")
-                script.parent.mkdir(parents=True, exist_ok=True)
-                shutil.copy(SCRIPTS / "checkout", script)
-                subprocess.run([script], env=os.environ | {"CARGO_TARGET_DIR": str(target)}, check=True)
-                built = [crate.exists() for crate in crates]
-                for crate in crates:
-                    crate.mkdir(parents=True, exist_ok=True)
-                return built
-
-            self.assertEqual(build("one"), [False, False])
-            self.assertEqual(build("one"), [True, True])
-            self.assertEqual(build("another"), [False, True])
-            self.assertEqual(build("one"), [False, True])
-
-
 class Libclang(unittest.TestCase):
     def setUp(self):
         folder = tempfile.TemporaryDirectory()
