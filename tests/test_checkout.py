@@ -34,6 +34,7 @@ class Checkouts(unittest.TestCase):
         shutil.rmtree(checkout, ignore_errors=True)
         files = {
             "Cargo.toml": '[workspace]\nmembers = ["example"]\nresolver = "3"\n',
+            ".cargo/config.toml": 'build.rustc-wrapper = "scripts/rustc-wrapper"\n',
             "name": name,
             "example/Cargo.toml": '[package]\nname = "pitr-example"\nversion = "0.0.0"\nedition = "2024"\n',
             "example/build.rs": BUILD_SCRIPT,
@@ -43,7 +44,8 @@ class Checkouts(unittest.TestCase):
             (checkout / path).parent.mkdir(parents=True, exist_ok=True)
             (checkout / path).write_text(text)
         (checkout / "scripts").mkdir()
-        shutil.copy(ROOT / "scripts" / "checkout", checkout / "scripts")
+        for script in "checkout", "rustc-wrapper":
+            shutil.copy(ROOT / "scripts" / script, checkout / "scripts")
         self.run_in(checkout, "git", "init", "--quiet")
         return checkout
 
@@ -55,7 +57,7 @@ class Checkouts(unittest.TestCase):
 
     def make(self, checkout: pathlib.Path) -> tuple[str, bool]:
         """A build, and the setup of the next step."""
-        self.run_in(checkout, "scripts/checkout")
+        self.run_in(checkout, "scripts/checkout", "--reuse")
         result = self.cargo(checkout)
         self.run_in(checkout, "scripts/checkout")
         return result
@@ -80,6 +82,24 @@ class Checkouts(unittest.TestCase):
         self.make(self.clone("first", "1"))
         self.assertEqual(self.cargo(self.clone("first", "7", data="a")), ("7 1", True))
         self.assertEqual(self.make(self.clone("second", "1")), ("1 2", True))
+
+    def test_plain_cargo_in_another_checkout_is_noticed(self) -> None:
+        first = self.clone("first", "1")
+        self.make(first)
+        self.assertEqual(self.cargo(self.clone("second", "7")), ("7 2", True))
+        self.assertEqual(self.make(first), ("1 2", True))
+
+    def test_by_default_builds_are_discarded_and_times_remain(self) -> None:
+        self.make(self.clone("first", "1"))
+        of_fuzzer = self.target / "fuzz/x86_64-unknown-linux-gnu/release/.fingerprint/pitr-example-1"
+        of_fuzzer.mkdir(parents=True)
+        second = self.clone("second", "1")
+        source = second / "example/src/main.rs"
+        modified_ns = source.stat().st_mtime_ns
+        self.run_in(second, "scripts/checkout")
+        self.assertEqual(source.stat().st_mtime_ns, modified_ns)
+        self.assertEqual(self.cargo(second), ("1 2", True))
+        self.assertFalse(of_fuzzer.exists())
 
     def test_a_build_that_contains_its_path_is_not_reused_elsewhere(self) -> None:
         for name in "first", "second":
