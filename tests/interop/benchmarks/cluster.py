@@ -138,6 +138,8 @@ class Bench:
             cost = run(by, "restore", "point", "-u", target.pd, "-s", self.url, "--at", at, "--json", *flags, store=target.process)
         if not json.loads(cost.output)["verified"]:
             raise Failure(f"the restore is not verified: {cost.output}")
+        if "some data is read back" in cost.errors:
+            raise Failure(f"the restore did not rely on checksums, so its duration is not theirs:\n{cost.errors[-2000:]}")
         return cost
 
     def compared_restore(self, at: int, expected: str, *flags: object, has_summaries: bool = True) -> Cost:

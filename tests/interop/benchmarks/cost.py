@@ -25,6 +25,7 @@ class Cost:
     # From files and sockets.
     bytes_read: int = 0
     output: str = ""
+    errors: str = ""
 
     def show(self, name: str, remark: str = "") -> None:
         print(f"{name:58} {self.seconds:8.1f} {self.own_cpu:9.1f} {self.store_cpu:8.1f} {self.peak_mib or '':5}  {remark}".rstrip(), flush=True)
@@ -58,7 +59,7 @@ def run(*command: object, store: Any = None) -> Cost:
         cost.own_cpu, cost.peak_mib = usage.ru_utime + usage.ru_stime, usage.ru_maxrss >> 10
         output.seek(0)
         errors.seek(0)
-        cost.output = output.read()
+        cost.output, cost.errors = output.read(), errors.read()
         if process.returncode != 0:
-            raise Failure(f"`{' '.join(map(str, command))}` ended with {process.returncode}:\n{errors.read()[-2000:]}")
+            raise Failure(f"`{' '.join(map(str, command))}` ended with {process.returncode}:\n{cost.errors[-2000:]}")
     return cost
