@@ -79,6 +79,7 @@ async fn slow_store(seconds: u64) -> (KvClient, Arc<AtomicUsize>) {
     let (shared, pd) = twenty_regions().await;
     let mut regions = shared.regions.lock();
     regions.truncate(1);
+    regions[0].id = 1;
     (regions[0].start_key, regions[0].end_key) = (Bytes::new(), Bytes::new());
     shared.stores.lock().push(metapb::Store {
         id: 1,
