@@ -10,6 +10,7 @@ use pitr_archive::sorted::pace::Limits;
 use pitr_archive::sorted::{SortRequest, SortedReport, StoreMetas, remove_useless};
 use pitr_archive::{Archive, Damage};
 use pitr_failure::{Code, Failure};
+use pitr_format::Ts;
 use pitr_foundation::Source;
 use pitr_operations::log::compact::{self, Backlog};
 use pitr_storage::SharedStorage;
@@ -68,6 +69,15 @@ impl Flushes {
             stores: None,
             age,
             own: None,
+        }
+    }
+
+    /// The time of the newest flush that is old enough.
+    fn until(&self, checkpoint: Ts) -> Ts {
+        match u64::try_from(self.age.as_millis()).unwrap_or(u64::MAX) {
+            // `earlier` rounds down, and would omit flushes that `VolumeSorting` has counted and does not count again.
+            0 => checkpoint,
+            age_ms => checkpoint.earlier(age_ms),
         }
     }
 }
@@ -144,8 +154,8 @@ impl LogSorting {
         workspace: Workspace,
         backlog: Option<Backlog>,
     ) -> Result<Option<(SortedReport, Backlog)>, Failure> {
-        let own = self.flushes.own;
-        let archive = match &own {
+        let own = &self.flushes.own;
+        let archive = match own {
             Some(own) => Archive::open_for_store(storage, workspace.env, own.store_id()).await?,
             None => Archive::open(storage, workspace.env).await?,
         };
@@ -160,17 +170,16 @@ impl LogSorting {
         {
             tracing::info!(task, %error, "obsolete sorted parts cannot be deleted");
         }
-        let age = u64::try_from(self.flushes.age.as_millis()).unwrap_or(u64::MAX);
         let request = SortRequest {
+            until: self.flushes.until(checkpoint),
             stores: self.flushes.stores,
             looks_back,
-            until: checkpoint.earlier(age),
             part_bytes: compact::PART_BYTES,
             least_bytes: self.min_bytes,
             temp_dir: workspace.temp_dir,
             limits: self.limits,
         };
-        let mut backlog = match (backlog, &own) {
+        let mut backlog = match (backlog, own) {
             (Some(backlog), _) => backlog,
             (None, Some(own)) => Backlog::of(own.unsorted(&archive, &request).await?),
             (None, None) => Backlog::find(&archive, &request).await?,
@@ -225,7 +234,7 @@ mod tests {
     use pitr_format::object_name::{self, MetaName};
     use pitr_format::slice::{SliceBuilder, SliceId};
     use pitr_format::sorted_part::SORTED_DIR;
-    use pitr_format::{Cf, EncodedKey, KvRecord, OpKind, RecordBatch, Ts};
+    use pitr_format::{Cf, EncodedKey, KvRecord, OpKind, RecordBatch};
     use pitr_storage::fault::{Call, Fault, FaultPlan, FaultyStorage, Rule, When};
 
     use super::*;
@@ -240,7 +249,7 @@ mod tests {
     /// The log of a store: more than is worth a part, flushed at this hour, with a checkpoint three hours later.
     async fn log(hour: u64) -> SharedStorage {
         let storage = pitr_storage::open_url("memory://").unwrap();
-        let flushed = Ts::compose(hour * HOUR, 0);
+        let flushed = Ts::compose(hour * HOUR, 1);
         let head = backup_meta::encode(&LogBackupMeta {
             cluster_id: 1,
             cluster_version: String::new(),
@@ -312,6 +321,28 @@ mod tests {
             assert_eq!(sort(of_store(STORE), is_check_due).await, 0);
         }
         assert!(sorted_bytes.get() > 0);
+    }
+
+    #[tokio::test]
+    async fn flushes_in_the_millisecond_of_the_checkpoint_are_sorted_up_to_it() {
+        for (logical, expected_flushes) in [(0, 0), (1, 1), (2, 1)] {
+            let storage = log(9).await;
+            let checkpoint = Ts::compose(9 * HOUR, logical).get().to_le_bytes();
+            let checkpoint = Bytes::copy_from_slice(&checkpoint);
+            let path = object_name::checkpoint_path(STORE);
+            storage.put(&path, checkpoint.into()).await.unwrap();
+
+            let workspace = Workspace {
+                env: pitr_archive::Env::default(),
+                temp_dir: std::env::temp_dir(),
+                tables: None,
+            };
+            let flushes = Flushes::up_to_checkpoint(BTreeSet::from([STORE]));
+            let job = LogSorting::new(flushes, Limits::default(), compact::LEAST_BYTES);
+            let sorted = job.sort_part("daily", storage, false, workspace, None);
+            let flushes = sorted.await.unwrap().map_or(0, |(part, _)| part.flushes);
+            assert_eq!(flushes, expected_flushes, "logical part {logical}");
+        }
     }
 
     #[tokio::test]

@@ -3,6 +3,7 @@
 import os
 import unittest
 
+from harness.workplace import START_SECONDS, wait_until
 from interop.juicefs.logged_volume import LoggedVolume
 
 
@@ -10,6 +11,9 @@ class SortedLogs(unittest.TestCase):
     def test_a_file_is_found_with_intact_and_with_damaged_sorted_parts(self) -> None:
         volume = LoggedVolume(self.addCleanup, runs_jobs=True)
         plan = volume.format(trash_days=1) / "plan"
+        # A sorted part ends at a snapshot. One within the burst could leave most of it unsorted.
+        wait_until("the first snapshot", START_SECONDS, lambda: any(volume.place.path("archive").glob("bases/*/backupmeta")))
+        volume.logged()
         plan.write_text("first")
         written = volume.now()
         # The quickest way to 16 MiB of metadata changes.
