@@ -78,7 +78,7 @@ lint: setup
 	$(PITR_VENV)/bin/ruff check --no-cache
 	MYPYPATH=tests $(PITR_VENV)/bin/mypy --strict --follow-imports silent --cache-dir /dev/null --scripts-are-modules scripts/checkout scripts/rocksdb scripts/tests tests/runner \
 	tests/chaos tests/shipped tests/interop/pd/against_large_tasks.py tests/interop/benchmarks/{bare_restore,cluster,cost,large_volume,overhead,scale,scale_cases,scale_cluster,scale_restore,table_export}.py \
-	tests/interop/tidb/{against_ddl,against_tables,against_undo,answers,archives,dump,judge,record,schemas,session,statements,stored,table_workload}.py tests/test_{tables,tables_export,table_guides}.py \
+	tests/interop/tidb/{against_ddl,against_tables,against_undo,answers,archives,dump,judge,record,schemas,session,statements,stored,table_workload}.py tests/test_{release_scripts,tables,tables_export,table_guides}.py \
 	tests/interop/juicefs/{accidents,against_accidents,against_successive_undos,against_typed_paths,user}.py --untyped-calls-exclude harness --untyped-calls-exclude interop.launchers
 
 # `make demo PD=real` runs it on a real PD; `make demo SHOW=failover` promotes a standby instead of restoring.
