@@ -5,6 +5,7 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use pitr_cluster::kv::{Leftover, LeftoverKind};
 use pitr_cluster::pd::RegionListing;
@@ -14,7 +15,7 @@ use pitr_format::write_cf::WriteType;
 use pitr_format::{EncodedRange, Ts};
 use pitr_foundation::cluster::{Cluster, reachability};
 use pitr_proto::metapb;
-use pitr_timeline::time_gate::Limit;
+use pitr_timeline::time_gate::{CLOCK_TOLERANCE, Limit, wait_for_clock};
 use tokio::time::sleep;
 
 use super::identity::Subject;
@@ -99,7 +100,7 @@ pub async fn target(
     skips_search: bool,
 ) -> Result<(), Failure> {
     not_source(cluster, Some(subject.source_cluster))?;
-    ahead_of(cluster, Ts::new(subject.restored_ts)).await?;
+    ahead_of(cluster, Ts::new(subject.restored_ts), CLOCK_TOLERANCE).await?;
     let name = subject.registered_name();
     registration::refuse_imports_but(cluster, |key| imports::is_helper(key, &name)).await?;
     registration::refuse_logs(cluster, ranges).await?;
@@ -115,7 +116,7 @@ pub async fn living_target(
     restored: Ts,
     ranges: &[EncodedRange],
 ) -> Result<(), Failure> {
-    ahead_of(cluster, restored).await?;
+    ahead_of(cluster, restored, CLOCK_TOLERANCE).await?;
     registration::refuse_imports(cluster).await?;
     empty(cluster, ranges).await
 }
@@ -134,10 +135,14 @@ fn not_source(cluster: &Cluster, source_cluster: Option<u64>) -> Result<(), Fail
     Ok(())
 }
 
-/// Refuses to import a time that the clock of the target has not passed. Restores and the requests to workers all ask here.
-pub(crate) async fn ahead_of(cluster: &Cluster, restored: Ts) -> Result<(), Failure> {
-    let limit = Limit::TargetClock(cluster.now().await?);
-    limit
+/// Refuses to import a time that the clock of the target does not pass within `max_wait`. Restores and the requests to workers all ask here.
+pub(crate) async fn ahead_of(
+    cluster: &Cluster,
+    restored: Ts,
+    max_wait: Duration,
+) -> Result<(), Failure> {
+    let now = wait_for_clock(|| cluster.now(), restored, max_wait).await?;
+    Limit::TargetClock(now)
         .check(restored)
         .map_err(|failure| failure.effect("nothing was written"))
 }

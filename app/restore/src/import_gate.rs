@@ -53,7 +53,8 @@ impl ImportGate {
         ranges: &[EncodedRange],
         newest: Ts,
     ) -> Result<Arc<RestoreKey>, Failure> {
-        checks::ahead_of(&self.cluster, newest).await?;
+        // The registration could expire during a wait.
+        checks::ahead_of(&self.cluster, newest, Duration::ZERO).await?;
 
         let mut session = self.session.lock().await;
         if let Some((key, _)) = &*session

@@ -7,18 +7,16 @@ use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
 use pitr_foundation::ranges::RawRange;
 use pitr_foundation::time;
-use pitr_timeline::time_gate::Limit;
-use tokio::time::{Instant, sleep};
+use pitr_timeline::time_gate::{Limit, wait_for_clock};
+use tokio::time::Instant;
 
 use crate::cluster::{Change, LateRequests, StandbyCluster};
 use crate::compare::show_key;
 use crate::seat::Seat;
 use crate::state::{Cause, State};
 
-/// A clock that is at most this far behind is waited for.
+/// A clock that is further behind is raised instead of awaited.
 const MAX_CLOCK_WAIT: Duration = Duration::from_secs(1);
-/// PD advances the physical part of its timestamps at this interval.
-const TSO_INTERVAL: Duration = Duration::from_millis(50);
 /// A search for transactions wakes every region. If it takes longer than this, the follower spaces out its periodic searches.
 const CHEAP_SEARCH: Duration = Duration::from_millis(1500);
 /// Their interval is then this multiple of their duration.
@@ -217,11 +215,7 @@ fn refuse_client(seat: &Seat<'_>) -> Result<(), Failure> {
 /// Makes PD return later timestamps than `ts`. Otherwise clients would not see the data, and reading it could abort a TiKV.
 async fn pass(cluster: &dyn StandbyCluster, ts: Ts) -> Result<Duration, Failure> {
     let has_passed = |now| Limit::TargetClock(now).allows(ts);
-    let mut now = cluster.now().await?;
-    if !has_passed(now) && time::lag(ts, now) <= MAX_CLOCK_WAIT {
-        sleep(time::lag(ts, now) + 2 * TSO_INTERVAL).await;
-        now = cluster.now().await?;
-    }
+    let now = wait_for_clock(|| cluster.now(), ts, MAX_CLOCK_WAIT).await?;
     if has_passed(now) {
         return Ok(Duration::ZERO);
     }

@@ -4,10 +4,19 @@
 //! changes that are still to come. Times that are restored from an archive, such as those of pins and derived snapshots, have the stricter
 //! [verdict](pitr_archive::verdict) as their limit.
 
+use std::time::Duration;
+
 use pitr_archive::open::ArchiveInfo;
 use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
 use pitr_foundation::time;
+use tokio::time::sleep;
+
+/// How long a command waits for PD to pass a time from an archive. Correct clocks differ too: each restart or change of leader moves the
+/// time of a PD up to 3 s ahead.
+pub const CLOCK_TOLERANCE: Duration = Duration::from_secs(10);
+/// PD advances the physical part of its timestamps at this interval.
+const TSO_INTERVAL: Duration = Duration::from_millis(50);
 
 /// What bounds a time.
 #[derive(Clone, Copy, Debug)]
@@ -57,10 +66,57 @@ impl Limit<'_> {
     }
 }
 
+/// Waits until a clock has passed `at`, unless that takes longer than `max_wait`. Returns its last time, for a [`Limit`].
+pub async fn wait_for_clock<F: Future<Output = Result<Ts, Failure>>>(
+    read_clock: impl Fn() -> F,
+    at: Ts,
+    max_wait: Duration,
+) -> Result<Ts, Failure> {
+    let mut remaining = max_wait;
+    // One pause may not be enough: the time of a PD stands still while it is ahead of its machine.
+    loop {
+        let now = read_clock().await?;
+        let behind = time::lag(at, now);
+        if now > at || behind > remaining || remaining.is_zero() {
+            return Ok(now);
+        }
+
+        let pause = behind + 2 * TSO_INTERVAL;
+        sleep(pause).await;
+        remaining = remaining.saturating_sub(pause);
+    }
+}
+
 #[cfg(test)]
 mod tests {
+    use tokio::time::Instant;
+
     use super::*;
     use crate::fixture;
+
+    /// Returns whether a clock that first stands still for `frozen_ms` has passed a time, and how many milliseconds the wait took.
+    async fn wait(behind_ms: u64, frozen_ms: u64) -> (bool, u64) {
+        let start = Instant::now();
+        let elapsed_ms = || u64::try_from(start.elapsed().as_millis()).unwrap();
+        let clock = || async { Ok(Ts::compose(elapsed_ms().saturating_sub(frozen_ms), 0)) };
+        let at = Ts::compose(behind_ms, 7);
+        let now = wait_for_clock(clock, at, CLOCK_TOLERANCE).await.unwrap();
+        (now > at, elapsed_ms())
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_clock_that_is_slightly_behind_is_awaited_even_if_it_stands_still_at_first() {
+        assert_eq!(wait(0, 0).await, (true, 100));
+        assert_eq!(wait(3_000, 0).await, (true, 3_100));
+        assert_eq!(wait(3_000, 3_000).await, (true, 6_100));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_wait_ends_as_soon_as_the_clock_cannot_arrive_in_time() {
+        assert_eq!(wait(11_000, 0).await, (false, 0));
+        assert_eq!(wait(6_000, u64::MAX).await, (false, 6_100));
+        assert_eq!(wait(0, u64::MAX).await, (false, 10_000));
+    }
 
     #[tokio::test]
     async fn each_limit_refuses_the_first_time_beyond_it_with_its_own_code() {

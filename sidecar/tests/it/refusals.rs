@@ -63,6 +63,23 @@ fn a_target_whose_clock_is_behind_the_restored_time_is_refused() {
 }
 
 #[test]
+fn a_target_whose_clock_is_only_slightly_behind_is_not_refused() {
+    let archive = GoldenArchive::with_head("log-basic").proven_empty();
+    // This clock advances by one with each request, so the speed of the machine does not matter.
+    let target = Cluster::start_with(|config| config.manual_clock_ms = Some(1_900_000_000_000));
+    let ahead = Ts::new(Client::of(&target).now().get() + 25);
+    archive.write(
+        &object_name::checkpoint_path(1),
+        &checkpoint_ts::encode(ahead),
+    );
+    let url = archive.url();
+    let restored = target
+        .run(&["restore", "point", "--accept-gaps", "--json", "-s", &url])
+        .json();
+    assert_eq!(restored["restored"]["tso"], ahead.get(), "{restored}");
+}
+
+#[test]
 fn a_damaged_slice_stops_the_restore_before_it_writes() {
     let archive = GoldenArchive::with_head("log-basic").proven_empty();
     let object = archive.objects(".log").remove(0);
