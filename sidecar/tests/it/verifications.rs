@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use crate::command::{in_background, tikv_pitr};
 use crate::recorder::Recorder;
-use crate::system::{Client, Cluster, Sidecar, Storage, load, wait_until};
+use crate::system::{Client, Cluster, Sidecar, Storage, copy_dir, load};
 use crate::views::source;
 
 const SCAN: &str = "tikvpb.Tikv/KvScan";
@@ -80,8 +80,6 @@ fn a_clone_that_lacks_one_write_of_the_log_differs_and_is_not_held_against_the_a
     sidecar.stop();
     drop(source);
     let copy = Cluster::clone_from(&copy);
-    let now = Client::of(&copy);
-    wait_until("the copy has the same time", || now.now() > at);
     let at = at.to_string();
     let differs = copy.run(&["verify", "live", "--at", &at, "-s", &archive.url()]);
     let key = hex::encode_upper("demo/0301");
@@ -94,6 +92,36 @@ fn a_clone_that_lacks_one_write_of_the_log_differs_and_is_not_held_against_the_a
     let other = Cluster::start();
     let refused = other.run(&["verify", "live", "-s", &archive.url()]);
     refused.fails_with(11, &["the log belongs to cluster"]);
+}
+
+#[test]
+fn a_cluster_is_not_read_at_a_time_that_only_its_archive_has_reached() {
+    let start_ms = 1_700_000_000_000;
+    let source = Cluster::start_with(|config| config.manual_clock_ms = Some(start_ms));
+    let (archive, client) = (Storage::new(), Client::of(&source));
+    source.log_start(&archive.url()).json();
+    client.write(&load(1));
+    let earlier = client.now().to_string();
+    let (source, disks) = source.copied();
+
+    let source = source.again_with(|config| config.manual_clock_ms = None);
+    let sidecar = Sidecar::start(&source);
+    source.wait_checkpoint(Client::of(&source).now());
+    sidecar.stop();
+
+    let clone = Cluster::start_with(|config| {
+        copy_dir(disks.path(), &config.data_dir);
+        config.manual_clock_ms = Some(start_ms);
+    });
+    let (url, before) = (archive.url(), crate::fence::visible(&archive));
+    clone.run(&["verify", "live", "-s", &url]).fails_with(
+        2,
+        &["is in the future", "nothing was compared", "earlier time"],
+    );
+    assert!(crate::fence::visible(&archive) == before);
+    clone
+        .run(&["verify", "live", "--at", &earlier, "--json", "-s", &url])
+        .json();
 }
 
 #[test]

@@ -45,6 +45,7 @@ use pitr_timeline::completeness::Verdict;
 use pitr_timeline::last_runs::{Kind, LastRun};
 use pitr_timeline::recovery_window::ArchiveFacts;
 use pitr_timeline::restore_time::ReadAmounts;
+use pitr_timeline::time_gate::{CLOCK_TOLERANCE, Limit, wait_for_clock};
 use pitr_timeline::{Begin, CheckedState, KeySelection, LogSource, Timeline, last_runs, lineage};
 use scratch_restore::ScratchRestore;
 
@@ -97,8 +98,9 @@ pub async fn run(
     let (restored, mut read) = (plan.restored, ReadAmounts::of(&plan));
     let differing = Mutex::default();
     let checked = loop {
-        if live.is_none() {
-            plan.review_schema_changes(&temp_dir).await;
+        match live {
+            Some(live) => refuse_future(live.cluster(), plan.restored).await?,
+            None => plan.review_schema_changes(&temp_dir).await,
         }
         match check(&plan, temp_dir.clone(), live, &differing, progress.clone()).await {
             Ok(verified) => break Ok(verified),
@@ -159,6 +161,20 @@ fn refuse_other_cluster(archive: &Archive, cluster_id: u64) -> Result<(), Failur
         }
         _ => Ok(()),
     }
+}
+
+/// A read ahead of PD moves the commit times of other clients into the future, unless TiKV rejects it or aborts.
+async fn refuse_future(cluster: &Cluster, at: Ts) -> Result<(), Failure> {
+    let now = wait_for_clock(|| cluster.now(), at, CLOCK_TOLERANCE).await?;
+    Limit::Clock(now).check(at).map_err(|failure| {
+        failure
+            .effect("nothing was compared")
+            .action(advice![
+                "compare an earlier time. If this cluster is a clone or was rolled back, check the clock of its PD. Otherwise the archive's checkpoint may be damaged: ",
+                command!["gaps", Archive],
+                " shows which times are unproven"
+            ])
+    })
 }
 
 async fn check(
