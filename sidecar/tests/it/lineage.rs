@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use crate::command::{Ran, tikv_pitr};
 use crate::encryption::{assert_restores, files_below};
 use crate::second_copies::copy;
-use crate::system::{Client, Cluster, Sidecar, Storage, copy_dir, wait_until};
+use crate::system::{Client, Cluster, Sidecar, Storage, copy_dir};
 
 /// Logs one key, in a new term.
 fn log(cluster: &Cluster, key: &str) -> Ts {
@@ -94,11 +94,6 @@ fn nothing_is_merged_after_a_rollback_of_cluster_and_archive() {
     let cluster = cluster.set_back(&disks);
     roll_back(&archive, &image);
     copy(&archive.url(), &second.url()).fails_with(11, &["PITR1417", "reaches further"]);
-    // For up to three seconds, the rolled-back PD repeats the timestamps of the discarded history.
-    let client = Client::of(&cluster);
-    wait_until("the clock has passed the discarded write", || {
-        client.now() > old
-    });
     let new = log(&cluster, "newer");
     let snapshot = second
         .dir()

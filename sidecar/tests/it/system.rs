@@ -95,10 +95,18 @@ impl Cluster {
 
     /// The same cluster with its disks as they were when they were copied.
     pub fn set_back(self, copy: &TempDir) -> Self {
-        self.with_disks(|disks| {
+        let discarded = Client::of(&self).now();
+        let cluster = self.with_disks(|disks| {
             std::fs::remove_dir_all(disks).unwrap();
             copy_dir(copy.path(), disks);
-        })
+        });
+
+        // For up to three seconds after the copy, the rolled-back PD repeats the timestamps of the discarded history.
+        let client = Client::of(&cluster);
+        wait_until("the clock has passed the discarded history", || {
+            client.now() > discarded
+        });
+        cluster
     }
 
     /// Another cluster that begins with copied disks.
