@@ -70,22 +70,24 @@ def load(script: str) -> types.ModuleType:
 
 
 class Missing(unittest.TestCase):
-    def setUp(self):
+    def setUp(self) -> None:
         folder = tempfile.TemporaryDirectory()
         self.addCleanup(folder.cleanup)
         self.programs = pathlib.Path(folder.name)
-        for name in ("bash", "dirname", "sort", "cut"):
+        for name in ("bash", "dirname", "sort", "cut", "head", "tr"):
             (self.programs / name).symlink_to(shutil.which(name))
+        self.put("uname", "Linux")
 
-    def setup(self) -> str:
+    def setup(self, stdin: int = subprocess.DEVNULL) -> str:
         """What set-up says on a machine with these programs, on which it must end."""
-        done = subprocess.run([SCRIPTS / "setup"], env={"PATH": str(self.programs)}, capture_output=True, text=True)
+        environment = {"PATH": str(self.programs), "HOME": str(self.programs)}
+        done = subprocess.run([SCRIPTS / "setup"], env=environment, stdin=stdin, capture_output=True, text=True)
         self.assertEqual(done.returncode, 1, done.stderr)
         return done.stdout
 
-    def put(self, name: str, says: str = "") -> None:
+    def put(self, name: str, says: str = "", status: int = 0) -> None:
         program = self.programs / name
-        program.write_text(f"#!/usr/bin/env bash\necho '{says}'\n")
+        program.write_text(f"#!/usr/bin/env bash\necho '{says}'\necho $* >$0.arguments\nexit {status}\n")
         program.chmod(0o755)
 
     def test_all_that_is_missing_is_named_at_once(self):
@@ -97,6 +99,41 @@ class Missing(unittest.TestCase):
             self.put(name)
         self.put("rustc", "rustc 1.93.0 (254b59607 2026-01-19)")
         self.assertIn("1.94 or newer is needed", self.setup())
+
+    def test_a_toolchain_that_is_not_installed_is_not_reported_as_too_old(self) -> None:
+        for name in ("cargo", "cc", "c++", "python3"):
+            self.put(name)
+        self.put("rustc", status=1)
+        self.assertIn("rustup toolchain install", self.setup())
+
+    def test_another_system_is_refused_with_one_line(self) -> None:
+        self.put("uname", "Darwin")
+        one_line = r"\A.*only on Linux, and this is Darwin.*\n\Z"
+        self.assertRegex(self.setup(), one_line)
+        for target in ("demo", "release", "interop-build"):
+            done = subprocess.run([shutil.which("make"), target], cwd=SCRIPTS.parent, env={"PATH": str(self.programs)}, capture_output=True, text=True)
+            self.assertEqual(done.returncode, 2)
+            self.assertRegex(done.stdout + done.stderr, one_line)
+
+    def test_sudo_runs_only_after_a_yes_on_a_terminal(self) -> None:
+        for name in ("cargo", "cc", "c++", "apt-get"):
+            self.put(name)
+        self.put("rustc", "rustc 1.95.0")
+        self.put("id", "1000")
+        self.put("python3", status=1)
+        self.put("sudo", status=1)
+
+        def calls_sudo(writer: int, reader: int, answer: bytes) -> bool:
+            self.addCleanup(os.close, writer)
+            self.addCleanup(os.close, reader)
+            os.write(writer, answer)
+            self.assertIn("apt-get install python3-venv", self.setup(reader))
+            return (self.programs / "sudo.arguments").exists()
+
+        self.assertFalse(calls_sudo(*reversed(os.pipe()), b"y\n"))
+        for answer in (b"\n", b"n\n", b"why\n", b"\x04"):
+            self.assertFalse(calls_sudo(*os.openpty(), answer), answer)
+        self.assertTrue(calls_sudo(*os.openpty(), b"Yes\n"))
 
 
 class RocksDb(unittest.TestCase):
