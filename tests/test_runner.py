@@ -175,6 +175,24 @@ class Runner(unittest.TestCase):
             self.assertFalse(print_total(self.folder, ["interop"]))
         self.assertEqual(printed.getvalue().splitlines()[:2], ["failed: interop a c", "interop: 1 passed, 1 failed, 0 absent"])
 
+    def test_an_absence_is_expected_only_for_an_optional_input_that_is_not_supplied(self) -> None:
+        reasons = {
+            "optional": "TIKV_SERVER does not name a tikv-server",
+            "optional_peer": "tidb is absent: TIKV_SERVER does not name a tikv-server, so it is not built",
+            "refused": "pd is absent: the download was refused",
+            "supplied": "PITR_CRDS does not name a folder",
+            "unknown": "",
+        }
+        for fail_absent, label in (False, "absent, but expected in CI"), (True, "failed"):
+            with mock.patch.dict(os.environ, TIKV_SERVER="", PITR_CRDS="/mistyped"):
+                report = Report("interop", fail_absent=fail_absent)
+                for name, reason in reasons.items():
+                    report.add(Result(Test("a", name), "absent", detail=reason))
+                report.save_outcomes(self.folder)
+            with contextlib.redirect_stdout(io.StringIO()) as printed:
+                self.assertEqual(print_total(self.folder, ["interop"]), not fail_absent)
+            self.assertEqual(printed.getvalue().splitlines()[:-2], [f"{label}: interop a {name}" for name in ("refused", "supplied", "unknown")])
+
 
 class Ports(unittest.TestCase):
     def test_another_process_cannot_reserve_a_port_that_was_given_out(self) -> None:

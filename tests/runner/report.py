@@ -1,16 +1,19 @@
 """Prints results, and stores them for the totals of several runs and for the order of the next one."""
 
 import collections
+import dataclasses
 import json
 import pathlib
 import textwrap
 from collections.abc import Iterable
 
+from runner.absences import is_unexpectedly_absent
 from runner.jobs import Job, Result
 
 SLOWEST_TESTS = 3
 # The end of each failure's report is repeated last, because CI shows only the last lines.
 REPEATED_LINES = 30
+UNEXPECTEDLY_ABSENT = "absent, but expected in CI"
 
 
 def counts_line(label: str, outcomes: Iterable[str]) -> str:
@@ -19,13 +22,16 @@ def counts_line(label: str, outcomes: Iterable[str]) -> str:
 
 
 class Report:
-    """The results of one tier."""
+    """The results of one tier. With `fail_absent`, a test fails if it is absent although CI is expected to run it."""
 
-    def __init__(self, tier: str) -> None:
+    def __init__(self, tier: str, *, fail_absent: bool = False) -> None:
         self.tier = tier
+        self.fail_absent = fail_absent
         self.results: list[Result] = []
 
     def add(self, result: Result) -> None:
+        if self.fail_absent and is_unexpectedly_absent(result):
+            result = dataclasses.replace(result, outcome="FAIL", detail=f"{UNEXPECTEDLY_ABSENT}: {result.detail}")
         self.results.append(result)
         print(f"{self.tier} {result.test} {result.outcome} {result.seconds:.1f} s", flush=True)
         if result.detail:
@@ -36,6 +42,8 @@ class Report:
             print(f"slowest: {result.seconds:6.1f} s  {result.test}")
         for reason, count in collections.Counter(result.detail for result in self.results if result.outcome == "absent").items():
             print(f"absent: {count:3}  {reason}")
+        for result in filter(is_unexpectedly_absent, self.results):
+            print(f"{UNEXPECTEDLY_ABSENT}: {result.test}")
         for result in self.failures():
             print(f"failed: {result.test}")
             print(textwrap.indent("\n".join(result.detail.splitlines()[-REPEATED_LINES:]), "  "))
@@ -45,7 +53,8 @@ class Report:
         return [result for result in self.results if result.outcome == "FAIL"]
 
     def save_outcomes(self, folder: pathlib.Path) -> None:
-        (folder / f"{self.tier}.json").write_text(json.dumps([(str(result.test), result.outcome) for result in self.results]))
+        outcomes = [(str(result.test), result.outcome, is_unexpectedly_absent(result)) for result in self.results]
+        (folder / f"{self.tier}.json").write_text(json.dumps(outcomes))
 
 
 def print_total(folder: pathlib.Path, tiers: Iterable[str], failed_steps: Iterable[str] = ()) -> bool:
@@ -59,10 +68,12 @@ def print_total(folder: pathlib.Path, tiers: Iterable[str], failed_steps: Iterab
             continue
         results = json.loads(path.read_text())
         # CI shows only the last lines, which a long report of a failure fills.
-        for test, outcome in results:
+        for test, outcome, unexpectedly_absent in results:
             if outcome == "FAIL":
                 print(f"failed: {tier} {test}")
-        of_tier = [outcome for _, outcome in results]
+            elif unexpectedly_absent:
+                print(f"{UNEXPECTEDLY_ABSENT}: {tier} {test}")
+        of_tier = [outcome for _, outcome, _ in results]
         print(counts_line(tier, of_tier))
         outcomes += of_tier
         if "FAIL" in of_tier:

@@ -60,10 +60,13 @@ class LargeCluster(unittest.TestCase):
     def test_requests_are_counted_at_every_server(self) -> None:
         program("pd")
         size = "--stores", "5", "--regions", "100", "--flush-seconds", "1", "--no-growth"
-        with contextlib.redirect_stdout(io.StringIO()) as printed:
-            status = scale.main([*size, "--cases", "snapshot", "sidecar-restart"])
-        if "the coordinator changed unexpectedly" in printed.getvalue():
-            self.skipTest("a lease expired on this busy machine, which invalidates the measurement")
+        for _ in range(3):
+            with contextlib.redirect_stdout(io.StringIO()) as printed:
+                status = scale.main([*size, "--cases", "snapshot", "sidecar-restart"])
+            if "the coordinator changed unexpectedly" not in printed.getvalue():
+                break
+        else:
+            self.skipTest("a lease expired in each attempt on this busy machine, which invalidates the measurement")
         self.assertEqual(status, 0, printed.getvalue())
         self.assertEqual(re.findall(r"^  (\w+) +[1-9][\d,.]* requests", printed.getvalue(), re.M), 2 * ["pd", "etcd", "stores", "storage"])
         self.assertRegex(printed.getvalue(), r"listings of all regions besides audits, at most 2 +\d")

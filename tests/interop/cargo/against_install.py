@@ -19,7 +19,7 @@ class Install(unittest.TestCase):
 
     def setUp(self):
         if not os.environ.get("PITR_INSTALL"):
-            self.skipTest("it compiles every crate again; `make soak` runs it, or set PITR_INSTALL=1")
+            self.skipTest("PITR_INSTALL is not set; the test compiles every crate again, and `make soak` runs it")
         folder = tempfile.TemporaryDirectory(prefix="tikv-pitr-install-")
         self.addCleanup(folder.cleanup)
         self.folder = pathlib.Path(folder.name)
