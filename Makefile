@@ -1,4 +1,8 @@
 # `make demo` runs the main job; CI runs `make lint libraries test test-slow interop`. All set up what is missing first.
+ifneq ($(shell uname -s),Linux)
+# Every target stops with the message of the setup.
+$(error $(shell scripts/setup))
+endif
 include scripts/env.mk
 SHELL := bash
 # Property tests try the same cases in every run. `make soak` looks for new ones.
@@ -72,14 +76,7 @@ libraries: setup
 lint: setup
 	cargo fmt --check
 	cargo clippy --locked --workspace --all-targets -- -D warnings
-	@if command -v cargo-deny >/dev/null; then cargo deny check bans licenses sources; \
-	else echo 'lint: cargo-deny is not installed; licences and sources are not checked'; fi
-	@$(PITR_VENV)/bin/pip install --quiet --disable-pip-version-check --only-binary :all: ruff==0.17.7 mypy==2.4.1
-	$(PITR_VENV)/bin/ruff check --no-cache
-	MYPYPATH=tests $(PITR_VENV)/bin/mypy --strict --follow-imports silent --cache-dir /dev/null --scripts-are-modules scripts/checkout scripts/rocksdb scripts/tests tests/runner \
-	tests/chaos tests/shipped tests/interop/pd/against_large_tasks.py tests/interop/benchmarks/{bare_restore,cluster,cost,large_volume,overhead,scale,scale_cases,scale_cluster,scale_restore,table_export}.py \
-	tests/interop/tidb/{against_ddl,against_tables,against_undo,answers,archives,dump,judge,record,schemas,session,statements,stored,table_workload}.py tests/test_{release_scripts,tables,tables_export,table_guides}.py \
-	tests/interop/juicefs/{accidents,against_accidents,against_successive_undos,against_typed_paths,user}.py --untyped-calls-exclude harness --untyped-calls-exclude interop.launchers
+	$(PITR_VENV)/bin/python scripts/lint
 
 # `make demo PD=real` runs it on a real PD; `make demo SHOW=failover` promotes a standby instead of restoring.
 demo: build

@@ -1,12 +1,14 @@
 """A downgrade and an upgrade lose no finding, although the released version rewrites the catalog without them."""
 
 import os
+import pathlib
 import shutil
 import tempfile
 import unittest
 
+from harness.import_client import new
 from harness.parts import Cluster, Sidecar
-from harness.txn_client import TxnClient, new
+from harness.txn_client import TxnClient
 from harness.workplace import TARGET, Workplace
 
 
@@ -27,8 +29,8 @@ class ReleasedCatalog(unittest.TestCase):
         client, sidecar = TxnClient(cluster.pd), Sidecar(place, cluster, url)
         sidecar.log_start()
 
-        def log_with(program: object) -> int:
-            sidecar.program = program
+        def log_with(program: str | pathlib.Path) -> int:
+            sidecar.program = pathlib.Path(program)
             sidecar.start()
             client.begin().put_together([b"logged"], [b"%d" % client.now()])
             at: int = client.now()

@@ -5,7 +5,7 @@ import time
 import unittest
 from typing import Any
 
-from harness.txn_client import new
+from harness.import_client import new
 from harness.workplace import Failure, wait_until
 from interop.launchers.programs import program
 from interop.tidb.guide import SECONDS, Guide

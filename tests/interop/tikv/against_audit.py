@@ -5,7 +5,8 @@ import unittest
 import urllib.request
 from typing import Any
 
-from harness.txn_client import Mixture, new
+from harness.import_client import new
+from harness.txn_client import Mixture
 from harness.workplace import ANSWER_SECONDS, wait_until
 from interop.tikv.against_tikv import WithOwnLog
 

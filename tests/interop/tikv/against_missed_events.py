@@ -17,7 +17,8 @@ class MissedEvents(WithDeployment):
     """It has a cluster of its own, because PD restarts."""
 
     def count_in_log(self, name: str, text: str) -> int:
-        return self.it.place.path(f"{name}.log").read_text(errors="replace").count(text)
+        log: str = self.it.place.path(f"{name}.log").read_text(errors="replace")
+        return log.count(text)
 
     def metric(self, series: str) -> int:
         found = re.search(rf"^tikv_log_backup_{re.escape(series)} (\d+)$", str(http(f"http://{self.it.tikv.status}/metrics")), re.MULTILINE)
@@ -32,6 +33,7 @@ class MissedEvents(WithDeployment):
     def miss(self, verb: str) -> None:
         """The suspended TiKV notices the restart of PD only after the change, and continues at the revision that it reads then."""
         it = self.it
+        assert it.cluster.real_pd is not None
         watches = self.count_in_log(it.tikv.name, WATCH_STARTED)
         it.tikv.process.send_signal(signal.SIGSTOP)
         try:
