@@ -16,7 +16,8 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
-      - run: rustup update stable
-      - run: cargo install --locked cargo-deny
-      # `make lint` works without a network, so it does not read the advisories.
-      - run: cargo deny check advisories bans licenses sources
+      - run: rustup toolchain install --no-self-update
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
+      - run: scripts/lint --only advisories

@@ -16,7 +16,7 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
-      - run: rustup update stable
+      - run: rustup toolchain install --no-self-update
       - run: make fuzz FUZZ_SECONDS=120
       - if: failure()
         uses: actions/upload-artifact@v4

@@ -21,9 +21,9 @@ jobs:
       # Go builds the real servers.
       - uses: actions/setup-go@v6
         with:
-          go-version: stable
+          go-version: "1.26"
           cache: false
       - name: Make room for the build
         run: sudo rm -rf /usr/local/lib/android /usr/share/dotnet
-      - run: rustup update stable
+      - run: rustup toolchain install --no-self-update
       - run: make soak
