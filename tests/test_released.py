@@ -1,6 +1,7 @@
 """The archives of every release stay readable, and the code in tests/released, which stands for that of library users, stays unchanged and complete."""
 
 import hashlib
+import itertools
 import json
 import os
 import pathlib
@@ -10,7 +11,7 @@ import subprocess
 import tempfile
 import unittest
 
-from harness.releases import RECORDINGS, RELEASES, scan
+from harness.releases import RECORDINGS, RELEASES, RELEASES_WITH_STATES, digest, scan
 from harness.workplace import Workplace
 
 ROOT = pathlib.Path(__file__).resolve().parent.parent
@@ -97,6 +98,24 @@ class ReleasedArchives(unittest.TestCase):
                 # It may also migrate or repair objects.
                 place.tikv_pitr("verify", "data", "-s", f"local://{archive}")
                 self.assert_reads(place, archive, expected)
+
+    def test_encrypted_states_and_their_doubts_are_read_from_an_archive_and_its_copy(self) -> None:
+        for release, name in itertools.product(RELEASES_WITH_STATES, ("archive", "copy")):
+            with self.subTest(release=release, archive=name), tempfile.TemporaryDirectory(prefix="tikv-pitr-released-") as folder:
+                recording = RECORDINGS / release / "states"
+                expected = json.loads((recording / "expected.json").read_text())
+                place = Workplace(folder)
+                archive = shutil.copytree(recording / name, place.path(name))
+                storage = "-s", f"local://{archive}"
+                key = "--master-key", f"local://{recording / 'master.key'}"
+
+                states = json.loads(place.tikv_pitr("keep", *storage, "--json"))["long_term"]["states"]
+                self.assertIn(["doubtful"], [state["kept_by"] for state in states if "problem" in state])
+                self.assertEqual(len(expected["digests"]), 4)
+                for label, written in expected["digests"].items():
+                    self.assertEqual(digest(scan(place, archive, label, *key)), written, label)
+                for at in "doubtful", "found-wrong", expected["wrong_at"]:
+                    place.tikv_pitr("verify", "restore", *storage, *key, "--at", at, ends=(23,))
 
     def assert_reads(self, place: Workplace, archive: pathlib.Path, expected: dict[str, dict[str, str]]) -> None:
         for at, data in expected.items():

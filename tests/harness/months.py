@@ -62,8 +62,9 @@ def new_key(place: Workplace, name: str) -> str:
 class Months:
     """Its clock begins on the first of January. `key_flags` are passed to the commands that read data."""
 
-    def __init__(self, place: Workplace, *key_flags: str) -> None:
+    def __init__(self, place: Workplace, *key_flags: str, program: object = CURRENT) -> None:
         self.place, self.key_flags = place, key_flags
+        self.program = program
         self.archive: pathlib.Path = place.path("archive")
         self.url = f"local://{self.archive}"
         self.seconds = day(1, 1)
@@ -98,8 +99,8 @@ class Months:
     def start_log(self, prefix: str = KEY_PREFIX) -> None:
         self.run("log", "start", "-u", self.cluster.pd, "--task-name", "months", "--prefix", prefix, "--with-base", *self.key_flags)
 
-    def serve(self, *flags: object, program: object = CURRENT) -> None:
-        self.process = self.place.spawn("serve", program, "serve", "--config", self.sidecar.config, *flags)
+    def serve(self, *flags: object, program: object = None) -> None:
+        self.process = self.place.spawn("serve", program or self.program, "serve", "--config", self.sidecar.config, *flags)
 
     def stop(self) -> None:
         """Stops `serve` once the archive has everything, so that no job runs beside the following commands."""
@@ -166,14 +167,14 @@ class Months:
         self.run("log", "truncate", "--until", self.end, "--keep-monthly", 12, "--yes", *self.key_flags)
 
     def run(self, *command: object, url: str | None = None) -> str:
-        return str(self.place.tikv_pitr(*command, "-s", url or self.url))
+        return str(self.place.run(self.program, *command, "-s", url or self.url))
 
     def json(self, *command: object, url: str | None = None) -> Any:
         return json.loads(self.run(*command, "--json", url=url))
 
     def failure(self, code: int, *command: object) -> str:
         """Returns all that a command prints, which must exit with `code`."""
-        words = [str(word) for word in (CURRENT, *command, "-s", self.url)]
+        words = [str(word) for word in (self.program, *command, "-s", self.url)]
         done = subprocess.run(words, capture_output=True, text=True, timeout=START_SECONDS)
         if done.returncode != code:
             raise Failure(f"`{' '.join(words)}` exited with {done.returncode} instead of {code}:\n{done.stdout}{done.stderr}")

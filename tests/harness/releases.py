@@ -1,12 +1,14 @@
 """The releases, and what the recorder of their archives shares with the tests that read them."""
 
+import hashlib
 import json
 import pathlib
 
 from harness.workplace import ROOT, Workplace
 
 # Oldest first.
-RELEASES = "014bde40", "41c4b89", "b4ca147", "f2dccb1b", "4f1170cf"
+RELEASES = "014bde40", "41c4b89", "b4ca147", "f2dccb1b", "4f1170cf", "dc991dcd"
+RELEASES_WITH_STATES = RELEASES[RELEASES.index("dc991dcd") :]
 RECORDINGS = ROOT / "tests" / "golden" / "released"
 KEY_PREFIX = "key/"
 
@@ -21,7 +23,11 @@ def archived_checkpoint(archive: pathlib.Path) -> int:
     return max((int.from_bytes(file.read_bytes(), "little") for file in archive.glob("v1/global_checkpoint/*.ts")), default=0)
 
 
-def scan(place: Workplace, archive: pathlib.Path, at: int, *flags: str) -> dict[bytes, bytes]:
+def digest(data: dict[bytes, bytes]) -> str:
+    return hashlib.sha256("".join(f"{key.hex()} {value.hex()}\n" for key, value in sorted(data.items())).encode()).hexdigest()
+
+
+def scan(place: Workplace, archive: pathlib.Path, at: int | str, *flags: str) -> dict[bytes, bytes]:
     """Returns all keys and values that the current program reads from an archive."""
     lines = place.tikv_pitr("scan", "-s", f"local://{archive}", "--at", at, "--temp-dir", place.folder, "--json", *flags).splitlines()
     return {bytes.fromhex(entry["key"]): bytes.fromhex(entry["value"]) for entry in map(json.loads, lines)}

@@ -10,9 +10,11 @@ import shutil
 import socket
 import tempfile
 
+from harness.import_client import new
+from harness.months import CHANGING, Months, new_key
 from harness.parts import Cluster, Sidecar
 from harness.polling import commit
-from harness.releases import KEY_PREFIX, RECORDINGS, RELEASES, archived_checkpoint, log_start_flags
+from harness.releases import KEY_PREFIX, RECORDINGS, RELEASES, RELEASES_WITH_STATES, archived_checkpoint, digest, log_start_flags
 from harness.txn_client import TxnClient
 from harness.workplace import ROOT, START_SECONDS, Failure, Workplace, say, wait_until
 
@@ -20,6 +22,8 @@ from harness.workplace import ROOT, START_SECONDS, Failure, Workplace, say, wait
 NEUTRAL_FOLDER = "/tmp"
 # Values above 255 bytes are stored in another column family.
 LONG_VALUE = "0123456789" * 30
+# TiKV's change stream omits transactions with this source.
+UNLOGGED_SOURCE = 1 << 16
 # By key, without the prefix. None deletes.
 Changes = dict[str, str | None]
 
@@ -103,19 +107,57 @@ class Recorder:
         wait_until(f"{self.archive} has the checkpoint {at}", START_SECONDS, lambda: archived_checkpoint(self.archive) >= at)
 
     def save(self) -> None:
-        files = [path for path in self.archive.rglob("*") if path.is_file()]
-        # With quotes, because a short host name occurs in compressed data by chance.
-        private = f'"{socket.gethostname()}"', f"{pathlib.Path.home()}/", str(ROOT), self.program
-        leaks = [f"{text} in {file}" for file in files for text in private if text.encode() in file.read_bytes()]
-        if leaks:
-            raise Failure(f"the archive names this machine, and was not saved: {', '.join(leaks)}")
+        save(RECORDINGS / self.release, [self.archive], self.expected, self.program)
 
-        folder = RECORDINGS / self.release
-        if folder.exists():
-            shutil.rmtree(folder)
-        shutil.copytree(self.archive, folder / "archive")
-        (folder / "expected.json").write_text(json.dumps(self.expected, indent=2) + "\n")
-        say(f"{folder}: {len(files)} objects, {sum(file.stat().st_size for file in files)} bytes")
+
+def record_states(place: Workplace, program: str, release: str) -> None:
+    """Records an encrypted archive with long-term states, and its copy.
+
+    Two states lack a commit. `doubtful` has a stored doubt, because its log is deleted. For `found-wrong`, only the catalog has a finding."""
+    months = Months(place, "--master-key", new_key(place, "master.key"), program=program)
+    months.keep_a_quarter()
+
+    def hide_commit(state: str) -> int:
+        key = CHANGING + state.encode()
+        txn = months.client.begin()
+        txn.prewrite(key, b"1", key, context=new("kvrpcpb.Context", txn_source=UNLOGGED_SOURCE))
+        txn.commit([key])
+        months.serve()
+        at = months.wait_archived()
+        months.stop()
+        months.run("keep", state, "--only", "--at", at, *months.key_flags)
+        months.failure(20, "verify", "live", "-u", months.cluster.pd, "--at", at, *months.key_flags)
+        return at
+
+    hide_commit("doubtful")
+    months.serve()
+    months.advance_to(months.seconds + 60)
+    end = months.take_snapshot()
+    months.stop()
+    months.run("log", "truncate", "--until", end, "--yes", *months.key_flags)
+    wrong = hide_commit("found-wrong")
+    months.run("archive", "copy", "--to", f"local://{place.path('copy')}")
+
+    expected = {"digests": {name: digest(data) for name, data in months.expected.items()}, "wrong_at": wrong}
+    folder = RECORDINGS / release / "states"
+    save(folder, [months.archive, place.path("copy")], expected, program)
+    shutil.copy(place.path("master.key"), folder)
+
+
+def save(folder: pathlib.Path, archives: list[pathlib.Path], expected: object, program: str) -> None:
+    files = [path for archive in archives for path in archive.rglob("*") if path.is_file()]
+    # With quotes, because a short host name occurs in compressed data by chance.
+    private = f'"{socket.gethostname()}"', f"{pathlib.Path.home()}/", str(ROOT), program
+    leaks = [f"{text} in {file}" for file in files for text in private if text.encode() in file.read_bytes()]
+    if leaks:
+        raise Failure(f"the archive names this machine, and was not saved: {', '.join(leaks)}")
+
+    if folder.exists():
+        shutil.rmtree(folder)
+    for archive in archives:
+        shutil.copytree(archive, folder / archive.name)
+    (folder / "expected.json").write_text(json.dumps(expected, indent=2) + "\n")
+    say(f"{folder}: {len(files)} objects, {sum(file.stat().st_size for file in files)} bytes")
 
 
 def main() -> None:
@@ -128,11 +170,15 @@ def main() -> None:
     os.environ["TZ"] = "UTC"
     place = Workplace(tempfile.mkdtemp(prefix="tikv-pitr-", dir=NEUTRAL_FOLDER))
     say(f"the logs are in {place.folder}, which remains after a failure")
+    states_place = Workplace(place.path("states"))
     try:
         recorder = Recorder(place, args.program, args.commit)
         recorder.record()
         recorder.save()
+        if args.commit in RELEASES_WITH_STATES:
+            record_states(states_place, args.program, args.commit)
     finally:
+        states_place.stop_all()
         place.stop_all()
     shutil.rmtree(place.folder)
 
