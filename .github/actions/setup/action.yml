@@ -16,7 +16,7 @@ runs:
       with:
         go-version: "1.26"
         cache: false
-    # It provides the linters, grpcurl and the oldest supported Rust.
+    # It provides the linters, some peers, and the oldest supported Rust.
     - uses: mamba-org/setup-micromamba@v2
       with:
         init-shell: none
