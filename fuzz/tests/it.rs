@@ -14,12 +14,8 @@ use rand::{Rng, SeedableRng};
 /// Mutations of a target's corpus in a test run.
 const MUTATIONS: usize = 1000;
 
-fn folder(name: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join(name)
-}
-
 fn corpus(target: &Target) -> Vec<Vec<u8>> {
-    let mut files: Vec<_> = fs::read_dir(folder("corpus").join(target.name))
+    let mut files: Vec<_> = fs::read_dir(Path::new("corpus").join(target.name))
         .unwrap_or_else(|error| panic!("the target {} has no corpus: {error}", target.name))
         .map(|entry| entry.unwrap().path())
         .collect();
@@ -72,10 +68,10 @@ fn every_target_has_a_binary_for_libfuzzer_and_the_other_way_round() {
             .map(|path| path.file_stem().unwrap().to_str().unwrap().to_owned())
             .collect()
     };
-    let binaries = folder("libfuzzer/fuzz_targets");
+    let binaries = PathBuf::from("libfuzzer/fuzz_targets");
     assert_eq!(names(binaries.clone()), named);
-    assert_eq!(names(folder("corpus")), named);
-    let manifest = fs::read_to_string(folder("libfuzzer/Cargo.toml")).unwrap();
+    assert_eq!(names(PathBuf::from("corpus")), named);
+    let manifest = fs::read_to_string("libfuzzer/Cargo.toml").unwrap();
     for name in named {
         let source = fs::read_to_string(binaries.join(format!("{name}.rs"))).unwrap();
         assert!(
@@ -91,7 +87,7 @@ fn every_target_has_a_binary_for_libfuzzer_and_the_other_way_round() {
 #[test]
 fn the_binaries_are_built_with_the_versions_that_are_shipped() {
     let packages = |file: &str| -> BTreeSet<(String, String)> {
-        let text = fs::read_to_string(folder(file)).unwrap();
+        let text = fs::read_to_string(file).unwrap();
         let packages = text.split("[[package]]").skip(1);
         let field = |package: &str, name: &str| {
             let line = package.lines().find_map(|line| line.strip_prefix(name));

@@ -1043,7 +1043,7 @@ mod tests {
     fn every_code_of_the_table_is_used_by_some_failure() {
         let mut text = String::new();
         for dir in ["..", "../../sidecar/src"] {
-            sources(&Path::new(env!("CARGO_MANIFEST_DIR")).join(dir), &mut text);
+            sources(Path::new(dir), &mut text);
         }
         let used = |code: &Code| {
             let name = format!("Code::{code:?}");

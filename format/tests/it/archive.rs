@@ -18,7 +18,7 @@ pub struct Archive {
 }
 
 fn folder(name: &str) -> PathBuf {
-    Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/golden")).join(name)
+    Path::new("../tests/golden").join(name)
 }
 
 impl Archive {

@@ -25,8 +25,7 @@ fn read(bytes: &[u8]) -> Result<u64, TableError> {
 
 #[test]
 fn a_damaged_or_cut_table_is_refused_or_has_all_of_its_entries() {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let folder = folder.join("../tests/golden/txn-snapshot/archive/1");
+    let folder = Path::new("../tests/golden/txn-snapshot/archive/1");
     let tables = std::fs::read_dir(folder).unwrap();
     let tables = tables.map(|table| std::fs::read(table.unwrap().path()).unwrap());
     let whole = tables.min_by_key(Vec::len).unwrap();

@@ -13,10 +13,7 @@ use crate::support::{Archive, batch, env, region, resolved, started};
 const STORE: u64 = 1;
 
 fn golden(name: &str) -> Vec<u8> {
-    let path = format!(
-        "{}/../tests/golden/log-basic/{name}",
-        env!("CARGO_MANIFEST_DIR")
-    );
+    let path = format!("../tests/golden/log-basic/{name}");
     std::fs::read(path).unwrap()
 }
 

@@ -144,7 +144,7 @@ mod tests {
     /// Those of a real TiKV, which wrote the files of this snapshot.
     #[test]
     fn a_file_has_the_properties_that_tikv_notes_in_one_with_the_same_entries() {
-        let golden = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/golden/txn-snapshot");
+        let golden = Path::new("../tests/golden/txn-snapshot");
         let dir = tempfile::tempdir().unwrap();
         let of_tikv = |path: &Path| {
             let mut all = table_tail::properties_of(path).unwrap();

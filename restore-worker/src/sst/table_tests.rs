@@ -45,8 +45,7 @@ fn read_with_rocksdb(path: &Path) -> Pairs {
 
 #[test]
 fn files_of_a_real_tikv_are_read() {
-    let golden =
-        Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/golden/txn-snapshot/archive/1");
+    let golden = Path::new("../tests/golden/txn-snapshot/archive/1");
     let mut read = 0;
     for file in std::fs::read_dir(golden).unwrap() {
         let path = file.unwrap().path();

@@ -35,7 +35,10 @@ pub struct Golden {
 }
 
 pub fn folder(name: &str) -> PathBuf {
-    Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/golden")).join(name)
+    Path::new("../tests/golden")
+        .canonicalize()
+        .unwrap()
+        .join(name)
 }
 
 impl Golden {

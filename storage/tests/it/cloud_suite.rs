@@ -22,7 +22,8 @@ const DELETES: [Method; 2] = [Method::DELETE, Method::POST];
 const BIG: usize = (16 << 20) + 5;
 
 fn big() -> Bytes {
-    (0..BIG as u32).map(|i| (i % 251) as u8).collect()
+    let period: Vec<u8> = (0..251).collect();
+    Bytes::from(period.repeat(BIG.div_ceil(period.len()))).slice(..BIG)
 }
 
 /// Every call once, on `a.log` of ten bytes; `new.log` does not exist.

@@ -7,6 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use pitr_test_support::workspace_root;
+
 /// The defaults that a storage inherits on purpose.
 const INHERITED_DEFAULTS: &[(&str, &[&str])] = &[
     // Backends. Only a directory has leftovers, and only a cloud can list folders or pages without visiting every object.
@@ -44,13 +46,6 @@ const INHERITED_DEFAULTS: &[(&str, &[&str])] = &[
     ("SimArchive", &["folders", "keys", "remove_leftovers"]),
     ("TestLog", &["folders", "keys", "remove_leftovers"]),
 ];
-
-fn workspace_root() -> &'static Path {
-    let mut folders = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors();
-    folders
-        .find(|folder| folder.join("Cargo.lock").is_file())
-        .unwrap()
-}
 
 /// Collects the Rust files below any folder named `src`, however deep its crate is.
 fn collect_sources(folder: &Path, in_src: bool, found: &mut Vec<PathBuf>) {

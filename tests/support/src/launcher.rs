@@ -18,7 +18,7 @@ pub struct Launcher {
 impl Launcher {
     /// Starts a server and waits until it is ready. `configure` adds arguments of `serve.py` and variables.
     pub fn start(server: &str, configure: impl FnOnce(&mut Command)) -> Self {
-        let tests = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
+        let tests = crate::workspace_root().join("tests");
         let venv = std::env::var_os("PITR_VENV").expect("PITR_VENV is not set: run make setup");
         let folder = tempfile::tempdir().unwrap();
         let mut command = Command::new(Path::new(&venv).join("bin/python"));

@@ -87,7 +87,7 @@ fn the_python_harness_cannot_reserve_a_port_of_this_process() {
     );
     let asked = std::process::Command::new("python3")
         .args(["-c", &script])
-        .current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/.."))
+        .current_dir("..")
         .output()
         .unwrap();
     assert_eq!(asked.stdout, b"[]\n", "{asked:?}");

@@ -257,7 +257,7 @@ mod tests {
 
     #[test]
     fn the_reference_in_docs_has_every_key_as_it_is_here_and_no_other() {
-        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/configuration.md");
+        let path = "../../docs/configuration.md";
         let row = |doc: &KeyDoc| {
             let default = doc
                 .default

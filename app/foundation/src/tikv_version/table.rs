@@ -203,7 +203,7 @@ mod tests {
     #[test]
     fn the_reference_page_matches_the_table() {
         const HEADER: &str = "| Name | Versions | Limitation | What tikv-pitr does | Source |\n|---|---|---|---|---|\n";
-        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/tikv-versions.md");
+        let path = "../../docs/tikv-versions.md";
         let page = std::fs::read_to_string(path).unwrap();
         let rows = LIMITATIONS.map(|row| {
             let Limitation {

@@ -17,7 +17,7 @@ use prost::Message;
 type Record = (Cf, Vec<u8>, Vec<u8>);
 
 fn unzip(folder: &str, name: &str) -> Vec<u8> {
-    let root = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/golden");
+    let root = "../../tests/golden";
     let file = std::fs::File::open(format!("{root}/{folder}/{name}")).unwrap();
     let mut out = Vec::new();
     flate2::read::GzDecoder::new(file)

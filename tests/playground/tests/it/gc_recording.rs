@@ -5,7 +5,7 @@
 //! of such a PD, the test starts it first and writes the file anew. Each rule of the old and the new calls is met once; later calls see the safe points and
 //! barriers of earlier ones.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 
@@ -24,7 +24,7 @@ use crate::real_pd::assert_same;
 const NULL_KEYSPACE: u32 = u32::MAX;
 
 fn file() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data/gc-states.json")
+    PathBuf::from("tests/data/gc-states.json")
 }
 
 /// Seconds left may have begun to run, and the old calls tell "for ever" less the clock.

@@ -47,7 +47,7 @@ pub struct Call {
 
 /// Where the recordings are.
 pub fn golden(name: &str) -> PathBuf {
-    let root = PathBuf::from(concat!(env!("CARGO_MANIFEST_DIR"), "/../golden"));
+    let root = PathBuf::from("../golden");
     root.join(name).canonicalize().expect(name)
 }
 

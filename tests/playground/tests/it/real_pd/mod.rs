@@ -9,7 +9,7 @@ mod calls;
 mod etcd;
 mod several;
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use pitr_playground::{Playground, PlaygroundConfig};
 use pitr_test_support::pd_servers::PdServers;
@@ -18,7 +18,7 @@ use serde_json::Value;
 use answer::Asked;
 
 fn file() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("../golden/real-pd/answers.json")
+    PathBuf::from("../golden/real-pd/answers.json")
 }
 
 fn recorded() -> Vec<Value> {
