@@ -9,7 +9,11 @@ SHELL := bash
 export PROPTEST_RNG_SEED ?= 1
 FRESH_SEED := $(shell date +%s)
 
-.PHONY: setup build package release release-check test test-slow embedded libraries lint demo screenshot playground soak bench bench-cluster bench-scale bench-history bench-volume bench-br bench-standby bench-polling bench-empty-range sim fuzz interop interop-build chaos
+# Another wrapper would leave the RocksDB of development builds in the program.
+RELEASE_CARGO = RUSTC_WRAPPER='$(CURDIR)/scripts/rustc-wrapper' cargo
+BENCHMARK = PITR_PROFILE=release PYTHONPATH=tests $(PITR_VENV)/bin/python -m interop.benchmarks
+
+.PHONY: setup build bench-build package release release-check test test-slow embedded libraries lint demo screenshot playground soak bench bench-cluster bench-scale bench-history bench-volume bench-br bench-standby bench-polling bench-empty-range sim fuzz interop interop-build chaos
 
 setup:
 	@scripts/setup
@@ -23,7 +27,7 @@ build: setup
 
 # A Debian package and a tar archive of an optimised build, or of PROGRAM, which is built already.
 package: setup
-	$(if $(PROGRAM),,cargo build --locked --release -p pitr-sidecar --bin tikv-pitr)
+	$(if $(PROGRAM),,$(RELEASE_CARGO) build --locked --release -p pitr-sidecar --bin tikv-pitr)
 	@scripts/package $(or $(PROGRAM),$(CARGO_TARGET_DIR)/release/tikv-pitr) $(or $(DIST),dist)
 
 # Everything that is published, from the last commit or from PROGRAM, for ARCHITECTURES (amd64, arm64 or both).
@@ -40,7 +44,7 @@ TESTS = $(PITR_VENV)/bin/python scripts/tests
 SELECTION = --only $(ONLY) --jobs $(JOBS)
 
 # The tests that need no outside server, except those in tests/runner/slow_tests.py.
-test: build embedded
+test: build
 	@$(TESTS) test $(SELECTION)
 
 test-slow: build
@@ -68,7 +72,7 @@ embedded: setup
 
 # What users of the published crates depend on: the oldest compiler, the documentation and the packages.
 LIBRARIES = $(addprefix -p pitr-,archive authority budget capture cluster coordinator encryption env format observer proto restore-worker storage)
-libraries: setup
+libraries: embedded
 	scripts/embedded --oldest-rust
 	RUSTDOCFLAGS='-D warnings' cargo doc --locked --no-deps $(LIBRARIES)
 	cargo package --quiet --locked --allow-dirty --no-verify $(LIBRARIES)
@@ -105,58 +109,57 @@ soak: build embedded
 	PITR_JUICEFS_SEEDS=$${PITR_JUICEFS_SEEDS:-0..200} $(TESTS) interop --only RandomTrees --time-factor 50
 	PITR_ACCIDENT_SEEDS=$${PITR_ACCIDENT_SEEDS:-0..40} $(TESTS) interop --only Accidents. --time-factor 20
 	PITR_FILES=$${PITR_FILES:-10000} $(TESTS) interop --only LargeFolder --time-factor 20
-	PITR_MEMORY=full cargo test --locked --workspace --test it -- memory:: --skip memory::costs --nocapture --test-threads=1
+	PITR_MEMORY=full cargo test --locked --release --workspace --test it -- memory:: --skip memory::costs --nocapture --test-threads=1
+
+# Benchmarks measure release builds.
+bench-build: setup
+	$(RELEASE_CARGO) build --locked --release --workspace $(addprefix --bin ,tikv-pitr tikv-pitr-playground tikv-pitr-bench tikv-pitr-scale)
 
 # The release build on the tikv-server in TIKV_SERVER, against a baseline. GB is the size of the data, REGIONS the number of its regions;
 # FLAGS=--help lists the other options.
-bench-cluster: setup
+bench-cluster: bench-build
 	scripts/interop build pd client-go $(if $(BR),pdfront)
-	cargo build --locked --release -p pitr-sidecar --bin tikv-pitr
-	PYTHONPATH=tests $(PITR_VENV)/bin/python -m interop.benchmarks.cluster $(if $(GB),--gb $(GB)) $(if $(REGIONS),--regions $(REGIONS)) $(FLAGS)
+	$(BENCHMARK).cluster $(if $(GB),--gb $(GB)) $(if $(REGIONS),--regions $(REGIONS)) $(FLAGS)
 
 # Requests, bytes and connections at a real PD with 100 simulated stores and a million regions; FLAGS=--help lists the options.
-bench-scale: build
+bench-scale: bench-build
 	scripts/interop build pd
-	cargo build --locked --workspace --bin tikv-pitr-scale
-	PYTHONPATH=tests $(PITR_VENV)/bin/python -m interop.benchmarks.scale $(FLAGS)
+	$(BENCHMARK).scale $(FLAGS)
 
 # Restores behind 1, 10 and 100 days of changes; PITR_HISTORY_MB is the size of the data.
-bench-history: build
+bench-history: bench-build
 	scripts/interop build pd minio
-	cargo build --locked --workspace --bin tikv-pitr-bench
-	PYTHONPATH=tests $(PITR_VENV)/bin/python -m interop.benchmarks.long_history --megabytes $${PITR_HISTORY_MB:-20}
+	$(BENCHMARK).long_history --megabytes $${PITR_HISTORY_MB:-20}
 
 # `diff` and the `volumes` commands on JuiceFS volumes with 100,000 and a million files, or with FILES; FLAGS=--help lists the options.
-bench-volume: build
-	PYTHONPATH=tests $(PITR_VENV)/bin/python -m interop.benchmarks.large_volume $(or $(FILES),100000 1000000) $(FLAGS)
+bench-volume: bench-build
+	$(BENCHMARK).large_volume $(or $(FILES),100000 1000000) $(FLAGS)
 
 # Lag, catch-up and promotion of a standby on the tikv-server in TIKV_SERVER; FLAGS=--help lists the options.
-bench-standby: build
+bench-standby: bench-build
 	scripts/interop build pd
-	PYTHONPATH=tests $(PITR_VENV)/bin/python -m interop.benchmarks.standby $(FLAGS)
+	$(BENCHMARK).standby $(FLAGS)
 
 # Lag and store CPU time for keys that sidecars poll, on the tikv-server in TIKV_SERVER; FLAGS=--help lists the options.
-bench-polling: build
+bench-polling: bench-build
 	scripts/interop build pd
-	PYTHONPATH=tests $(PITR_VENV)/bin/python -m interop.benchmarks.polled_volume $(FLAGS)
+	$(BENCHMARK).polled_volume $(FLAGS)
 
 # Compares `restore point` with that of BR on the same log of a TiDB, on the tikv-server in TIKV_SERVER. BENCH=table_export instead compares
-# the release build's `tables export` with `br restore point` of that table and Dumpling; FLAGS=--help then lists the options.
-bench-br: build
+# `tables export` with `br restore point` of that table and Dumpling; FLAGS=--help then lists the options.
+bench-br: bench-build
 	scripts/interop build pd br tidb dumpling pdfront
-	$(if $(filter table_export,$(BENCH)),cargo build --locked --release -p pitr-sidecar --bin tikv-pitr)
-	PYTHONPATH=tests $(PITR_VENV)/bin/python -m interop.benchmarks.$(or $(BENCH),br_restore) $(FLAGS)
+	$(BENCHMARK).$(or $(BENCH),br_restore) $(FLAGS)
 
-bench-empty-range: build
+bench-empty-range: bench-build
 	scripts/interop build pd
-	PYTHONPATH=tests $(PITR_VENV)/bin/python -m interop.benchmarks.empty_range $(FLAGS)
+	$(BENCHMARK).empty_range $(FLAGS)
 
 # What each path costs against what the machine allows; BENCH=capture-grpc runs what begins so.
 # Seconds per bench: BENCH_SECONDS.
-bench: setup
-	cargo build --locked --workspace --bin tikv-pitr-bench
-	@$(CARGO_TARGET_DIR)/debug/tikv-pitr-bench --filter "$(BENCH)" --seconds "$${BENCH_SECONDS:-6}"
-	@$(if $(BENCH),,set -o pipefail; PITR_MEMORY=full cargo test --locked --workspace --test it -- memory::costs --nocapture --test-threads=1 | grep -o 'bench sidecar-.*')
+bench: bench-build
+	@$(CARGO_TARGET_DIR)/release/tikv-pitr-bench --filter "$(BENCH)" --seconds "$${BENCH_SECONDS:-6}"
+	@$(if $(BENCH),,set -o pipefail; PITR_MEMORY=full $(RELEASE_CARGO) test --locked --release --workspace --test it -- memory::costs --nocapture --test-threads=1 | grep -o 'bench sidecar-.*')
 
 # Every decoder for FUZZ_SECONDS (20) each; installs the nightly compiler and cargo-fuzz if they are missing.
 fuzz: setup

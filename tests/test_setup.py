@@ -137,6 +137,33 @@ class Missing(unittest.TestCase):
 
 
 class RocksDb(unittest.TestCase):
+    def test_a_release_build_gets_the_optimized_library(self) -> None:
+        folder = tempfile.TemporaryDirectory()
+        self.addCleanup(folder.cleanup)
+        root = pathlib.Path(folder.name)
+        files = {
+            "Cargo.toml": '[package]\nname = "librocksdb-sys"\nedition = "2021"\n[workspace]',
+            "build.rs": 'fn main() { println!("cargo:rustc-link-search=native={}\\ncargo:rustc-link-lib=static=rocksdb", env!("ROCKSDB_LIB_DIR")) }',
+            "src/lib.rs": 'extern "C" { pub fn level() -> i32; }',
+            "src/bin/level.rs": 'fn main() { print!("{}", unsafe { librocksdb_sys::level() }) }',
+            "rocksdb-development-1/level.c": "int level(void) { return 0; }",
+            "rocksdb-release-1/level.c": "int level(void) { return 2; }",
+            "rocksdb": f"#!/bin/sh\necho '{root}/rocksdb-release-1'",
+        }
+        for name, text in files.items():
+            (root / name).parent.mkdir(parents=True, exist_ok=True)
+            (root / name).write_text(text)
+        (root / "rocksdb").chmod(0o755)
+        for library in root.glob("rocksdb-*"):
+            subprocess.run("cc -c level.c && ar crs librocksdb.a level.o", shell=True, cwd=library, check=True)
+        environment = os.environ | {
+            "CARGO_TARGET_DIR": str(root / "target"),
+            "ROCKSDB_LIB_DIR": str(root / "rocksdb-development-1"),
+            "RUSTC_WRAPPER": shutil.copy(SCRIPTS / "rustc-wrapper", root),
+        }
+        for profile, level in ("dev", b"0"), ("release", b"2"):
+            self.assertEqual(subprocess.check_output(["cargo", "run", "--quiet", "--offline", "--profile", profile], cwd=root, env=environment), level)
+
     def test_headers_of_compression_libraries_are_never_those_of_the_machine(self):
         rocksdb = load("rocksdb")
         crates = rocksdb.sources_of("librocksdb-sys", "zstd-sys", "lz4-sys")

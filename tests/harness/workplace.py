@@ -9,7 +9,7 @@ import tempfile
 import time
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
-TARGET = pathlib.Path(os.environ.get("CARGO_TARGET_DIR") or ROOT / "target") / "debug"
+TARGET = pathlib.Path(os.environ.get("CARGO_TARGET_DIR") or ROOT / "target") / os.environ.get("PITR_PROFILE", "debug")
 JUICEFS = pathlib.Path(os.environ.get("PITR_VENV") or sys.prefix) / "bin" / "juicefs"
 STARTED = time.monotonic()
 # The timeout of a request that is not retried. It only ends a test that hangs: a busy machine must not reach it.
