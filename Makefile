@@ -9,8 +9,8 @@ SHELL := bash
 export PROPTEST_RNG_SEED ?= 1
 FRESH_SEED := $(shell date +%s)
 
-# Another wrapper would leave the RocksDB of development builds in the program.
-RELEASE_CARGO = RUSTC_WRAPPER='$(CURDIR)/scripts/rustc-wrapper' cargo
+# Names the optimized RocksDB, because a RUSTC_WRAPPER of the user replaces scripts/rustc-wrapper, which otherwise selects it.
+RELEASE_CARGO = rocksdb=$${ROCKSDB_LIB_DIR:-$$(scripts/rocksdb --library)} && ROCKSDB_LIB_DIR=$$rocksdb cargo
 BENCHMARK = PITR_PROFILE=release PYTHONPATH=tests $(PITR_VENV)/bin/python -m interop.benchmarks
 
 .PHONY: setup build bench-build package release release-check test test-slow embedded libraries lint demo screenshot playground soak bench bench-cluster bench-scale bench-history bench-volume bench-br bench-standby bench-polling bench-empty-range sim fuzz interop interop-build chaos
@@ -109,7 +109,7 @@ soak: build embedded
 	PITR_JUICEFS_SEEDS=$${PITR_JUICEFS_SEEDS:-0..200} $(TESTS) interop --only RandomTrees --time-factor 50
 	PITR_ACCIDENT_SEEDS=$${PITR_ACCIDENT_SEEDS:-0..40} $(TESTS) interop --only Accidents. --time-factor 20
 	PITR_FILES=$${PITR_FILES:-10000} $(TESTS) interop --only LargeFolder --time-factor 20
-	PITR_MEMORY=full cargo test --locked --release --workspace --test it -- memory:: --skip memory::costs --nocapture --test-threads=1
+	export PITR_MEMORY=full; $(RELEASE_CARGO) test --locked --release --workspace --test it -- memory:: --skip memory::costs --nocapture --test-threads=1
 
 # Benchmarks measure release builds.
 bench-build: setup
@@ -159,7 +159,7 @@ bench-empty-range: bench-build
 # Seconds per bench: BENCH_SECONDS.
 bench: bench-build
 	@$(CARGO_TARGET_DIR)/release/tikv-pitr-bench --filter "$(BENCH)" --seconds "$${BENCH_SECONDS:-6}"
-	@$(if $(BENCH),,set -o pipefail; PITR_MEMORY=full $(RELEASE_CARGO) test --locked --release --workspace --test it -- memory::costs --nocapture --test-threads=1 | grep -o 'bench sidecar-.*')
+	@$(if $(BENCH),,set -o pipefail; export PITR_MEMORY=full; $(RELEASE_CARGO) test --locked --release --workspace --test it -- memory::costs --nocapture --test-threads=1 | grep -o 'bench sidecar-.*')
 
 # Every decoder for FUZZ_SECONDS (20) each; installs the nightly compiler and cargo-fuzz if they are missing.
 fuzz: setup

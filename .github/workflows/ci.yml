@@ -53,10 +53,13 @@ jobs:
       volumes:
         - /usr/local/lib/android:/unused/android
         - /usr/share/dotnet:/unused/dotnet
+    env:
+      # The pods of the tests see only the root file system, and the home directory is a mount.
+      PITR_VENV: /opt/pitr-venv
     steps:
       - name: Make room for the build
         run: find /unused -mindepth 2 -delete
-      - run: apt-get update && apt-get install -y --no-install-recommends fuse3 iproute2 jq python3-venv zstd
+      - run: apt-get update && apt-get install -y --no-install-recommends fuse3 iproute2 jq python3-venv systemd-container zstd
       - uses: actions/checkout@v5
         with:
           fetch-depth: 0
@@ -69,9 +72,17 @@ jobs:
       - uses: ./.github/actions/setup
         with:
           cache: interop
-      - uses: actions/cache@v4
+      - id: peers
+        uses: actions/cache/restore@v4
         with:
           path: ~/.cache/tikv-pitr/peers
           key: peers-${{ hashFiles('scripts/interop', 'tests/interop/**/go.sum', 'tests/interop/**/*.go', 'tests/interop/**/package-lock.json') }}
           restore-keys: peers-
+      # Saved before the tests, so that a failure does not discard the builds.
+      - run: make setup interop-build
+      - if: steps.peers.outputs.cache-hit != 'true'
+        uses: actions/cache/save@v4
+        with:
+          path: ~/.cache/tikv-pitr/peers
+          key: ${{ steps.peers.outputs.cache-primary-key }}
       - run: make interop

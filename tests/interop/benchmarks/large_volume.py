@@ -1,4 +1,4 @@
-"""Time and memory of `diff` and the `volumes` commands for volumes of several sizes: `python -m interop.benchmarks.large_volume 100000 1000000`.
+"""Time and memory of `diff` and the `volumes` commands for volumes of several sizes: `make bench-volume`.
 
 The keys are written as JuiceFS writes them, because creating so many files with it would take hours. Files are dealt out to the folders in
 turn, so that the order of the tree is unlike that of the inodes and of the objects. Only the rate of an undo is measured on a mount."""

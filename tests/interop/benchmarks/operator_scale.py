@@ -1,4 +1,5 @@
 """How much memory and how many API requests the Kubernetes operator takes: `python -m interop.benchmarks.operator_scale [OBJECTS]` (200).
+Run `make bench-build` first, and set PITR_PROFILE=release.
 
 All objects name one cluster, and are paused, so that no pod has to run: the operator reads as much for each as for one whose log runs."""
 
