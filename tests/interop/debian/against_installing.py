@@ -46,7 +46,8 @@ class Installing(FreshDebian):
         self.provide_packages(self.home / "dist")
 
     def provide_packages(self, dist: pathlib.Path) -> None:
-        environment = os.environ | {"PROGRAM": str(BUILT / "tikv-pitr"), "DIST": str(dist)}
+        # A development build is large, and the default is the slowest level.
+        environment = os.environ | {"PROGRAM": str(BUILT / "tikv-pitr"), "DIST": str(dist), "DPKG_DEB_COMPRESSOR_LEVEL": "1"}
         for command in commands("Build the packages yourself"):
             run("bash", "-c", command, cwd=ROOT, env=environment)
 

@@ -210,8 +210,9 @@ class Operator(OperatorTest):
         self.apply(self.object("PastView", "before", view))
         self.wait("pastview/before", "Ready", 30)
         print(f"  ready after {time.monotonic() - began:.1f} s", flush=True)
+        # Kubernetes binds it independently of the view, at the latest in its periodic pass.
+        self.kubectl("wait persistentvolumeclaim/before --for=jsonpath={.status.phase}=Bound --timeout=120s")
         claim = json.loads(self.kubectl("get persistentvolumeclaim before --output json"))
-        self.assertEqual(claim["status"]["phase"], "Bound")
         name = claim["spec"]["volumeName"]
         csi = self.cluster.api.get(f"/api/v1/persistentvolumes/{name}")["spec"]["csi"]
         self.assertEqual((csi["driver"], csi["readOnly"]), ("csi.juicefs.com", True))
