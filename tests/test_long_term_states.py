@@ -4,17 +4,16 @@ import json
 import shutil
 import signal
 import sys
-import tempfile
 import unittest
 from collections.abc import Iterable
 from typing import Any
 
-from harness.months import CURRENT, MONTH_KEY, STATES_DIR, YEAR, Months, day, last_second, monthly, new_key, size_of, tso
+from harness.months import CURRENT, MONTH_KEY, STATES_DIR, YEAR, Months, WithWorkplace, day, last_second, monthly, new_key, size_of, tso
 from harness.parts import Cluster, View, Volume
 from harness.polling import read_all
 from harness.releases import KEY_PREFIX
 from harness.txn_client import TxnClient
-from harness.workplace import JUICEFS, START_SECONDS, Workplace
+from harness.workplace import JUICEFS, START_SECONDS
 
 QUARTER = [monthly(1), "audit", monthly(2), monthly(3)]
 RANGES, KEYS_PER_RANGE, VALUE_BYTES = 10, 1000, 200
@@ -24,20 +23,6 @@ def diff(it: Months, kind: str, *flags: object) -> list[Any]:
     """Returns the lines of one kind that `diff` prints."""
     lines = map(json.loads, it.run("diff", *flags, "--json").splitlines())
     return [line for line in lines if line["kind"] == kind]
-
-
-class WithWorkplace(unittest.TestCase):
-    def setUp(self) -> None:
-        folder = tempfile.TemporaryDirectory(prefix="tikv-pitr-states-")
-        self.addCleanup(folder.cleanup)
-        self.place = Workplace(folder.name)
-        self.addCleanup(self.place.stop_all)
-
-    def assert_states(self, it: Months, names: list[str], url: str | None = None) -> None:
-        """Asserts that the archive has exactly these states, each with what the client had written."""
-        self.assertEqual(it.names(url), names)
-        for name in names:
-            self.assertEqual(it.scan(name, url), it.expected[name], name)
 
 
 class Reading(WithWorkplace):
@@ -283,7 +268,7 @@ class Protection(WithWorkplace):
         warning = f"{february.name}/ may be a long-term state"
         # The first verification stores an index without that state.
         for _ in range(2):
-            self.assertIn(warning, it.failure(0, "verify", "data"))
+            self.assertIn(warning, it.failure(20, "verify", "data"))
         it.run("archive", "repair", "--from", copy)
         self.assertNotIn(warning, it.failure(0, "verify", "data"))
         self.assert_states(it, QUARTER)

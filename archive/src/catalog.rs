@@ -10,10 +10,11 @@ mod generations;
 
 use pitr_env::{Clock, back_off};
 use pitr_format::catalog::{self, ADDITIONS, CATALOG_DIR, CURRENT, Catalog, CatalogError};
-use pitr_storage::{Storage, StorageError, StorageErrorKind};
+use pitr_storage::{Storage, StorageError};
 
 pub(crate) use self::generations::contended;
-use self::generations::{Generations, newest};
+use self::generations::{CATALOG, newest};
+pub use self::generations::{Generations, Series};
 use crate::damage::Damage;
 use crate::error::ArchiveError;
 use crate::fetch::{ATTEMPTS, get};
@@ -90,7 +91,7 @@ async fn read_newest(
     storage: &dyn Storage,
     clock: &dyn Clock,
 ) -> Result<StoredCatalog, ArchiveError> {
-    let generations = Generations::of(storage);
+    let generations = Generations::of(storage, CATALOG);
     for _ in 0..CONTENDED_ATTEMPTS {
         // In this order, because writers use the other one.
         let current = read_copy(storage, clock, CURRENT).await?;
@@ -148,7 +149,7 @@ pub async fn update(
     clock: &dyn Clock,
     change: impl Fn(&mut Catalog),
 ) -> Result<Catalog, ArchiveError> {
-    let generations = Generations::of(storage);
+    let generations = Generations::of(storage, CATALOG);
     let _writer = generations.lock(clock).await?;
     let mut has_written_additions = false;
     for attempt in 0..CONTENDED_ATTEMPTS {
@@ -169,27 +170,14 @@ pub async fn update(
             return Ok(next);
         }
         next.generation += 1;
-        let (path, bytes) = (catalog::path(next.generation), next.encode());
-        match storage.put_new(&path, bytes.clone().into()).await {
-            Err(error) if error.kind == StorageErrorKind::AlreadyExists => {
-                back_off(clock, attempt.min(3)).await;
-                continue;
-            }
-            written => written?,
+        let current = next.copy.is_none().then_some(CURRENT);
+        if generations
+            .commit(next.generation, next.encode(), current)
+            .await?
+        {
+            return Ok(next);
         }
-        let listed = generations.list(Some(next.generation)).await?;
-        if newest(&listed) > Some(next.generation) {
-            continue;
-        }
-        if next.copy.is_some() {
-            storage
-                .put_new(&catalog::twin_path(next.generation), bytes.into())
-                .await?;
-        } else {
-            storage.put(CURRENT, bytes.into()).await?;
-        }
-        generations.delete_old(listed, next.generation).await;
-        return Ok(next);
+        back_off(clock, attempt.min(3)).await;
     }
     Err(contended(storage, "write").into())
 }

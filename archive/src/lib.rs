@@ -28,11 +28,13 @@
 //! | [`sorted`] | the log once more, ordered by key: made in the background, used by plans |
 //! | [`records`] | the records of some slices, whatever kind of object has them |
 //! | [`coverage`] | whether the log is complete: what its metas cover of the task's keys and time |
+//! | [`states`] | reads the index of the long-term states |
 //! | [`snapshots`] | finds the snapshots, and checks their metadata |
 //! | [`inventory`] | loads the facts for the verdict, and chooses the snapshot of a restore |
 //! | [`plan`](mod@plan) | metas and window → range requests; printable |
 //! | [`lineage`] | whether two archives, or an archive and its reader or writer, have the same history |
 //! | [`verify`](mod@verify) | checks an archive without restoring it |
+//! | [`layout`] | the table of all stored objects |
 //! | [`inspect`] | lists, sums up, shows and searches |
 //!
 //! Everything that reads an archive begins here: a restore, the verbs that list and search, the import service. The
@@ -56,6 +58,8 @@ pub mod fetch;
 pub mod inspect;
 pub mod inventory;
 #[doc(hidden)]
+pub mod layout;
+#[doc(hidden)]
 pub mod lineage;
 #[doc(hidden)]
 pub mod merge;
@@ -78,6 +82,8 @@ mod slices;
 pub mod snapshots;
 #[doc(hidden)]
 pub mod sorted;
+#[doc(hidden)]
+pub mod states;
 #[doc(hidden)]
 pub mod stored;
 #[doc(hidden)]

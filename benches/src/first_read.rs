@@ -24,7 +24,7 @@ use pitr_proto::backup::{CompressionType, DataFileGroup, DataFileInfo, FileType}
 use pitr_restore_worker::Env;
 use pitr_restore_worker::restore::Versions;
 use pitr_storage::{ObjectInfo, SharedStorage, open_url};
-use pitr_timeline::{KeySelection, LogSource, Timeline, When};
+use pitr_timeline::{KeySelection, LogSource, Purpose, Timeline, When};
 
 use crate::Result;
 use crate::capture::runtime;
@@ -65,8 +65,8 @@ pub fn run(metas: u64) -> Result<()> {
             let found = data.while_read(data.get(&key(KEYS / 2), end)).await?;
             let seconds = began.elapsed().as_secs_f64();
             let value = found.and_then(|found| found.value);
-            if value.as_deref() != Some(&value_of(writes - 1)[..]) || !data.plan().is_exact() {
-                return Err(format!("the value is {value:?}, with the verdict {:?}", data.plan().verdict()).into());
+            if value.as_deref() != Some(&value_of(writes - 1)[..]) || !data.plan().trust(Purpose::Keys).is_exact() {
+                return Err(format!("the value is {value:?}, with the verdict {:?}", data.plan().trust(Purpose::Keys).findings).into());
             }
             expect_count("slices in the plan", data.plan().slices.write.slices, writes)?;
             let [bytes, index] = [counted.change.bytes.load(Relaxed), index].map(|bytes| bytes as f64 / 1e6);

@@ -22,7 +22,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 
-pub use self::findings::AuditState;
+pub use self::findings::{AuditState, KnownStates};
 pub use self::heads::RecordedHead;
 use self::unknown::Unknown;
 use crate::finding::Finding;
@@ -108,6 +108,12 @@ pub struct Catalog {
     /// See [`AuditState`].
     #[serde(default)]
     pub audit: AuditState,
+    /// Intervals after the first TSO and up to the second, in which all DDL jobs of TiDB were found to be entirely in the log.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub logged_ddl: Vec<(u64, u64)>,
+    /// See [`KnownStates`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub long_term: Option<KnownStates>,
     #[serde(skip)]
     lacks_additions: bool,
     #[serde(skip)]
@@ -361,7 +367,8 @@ pub fn generation_of(path: &str) -> Option<u64> {
 }
 
 /// Stores a [`Ts`] as a number.
-pub(crate) struct TsNumber;
+#[doc(hidden)]
+pub struct TsNumber;
 
 impl TsNumber {
     pub fn serialize<S: serde::Serializer>(ts: &Ts, serializer: S) -> Result<S::Ok, S::Error> {

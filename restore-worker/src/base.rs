@@ -9,7 +9,7 @@ use std::sync::Arc;
 use pitr_archive::Archive;
 use pitr_archive::encryption::require_keys;
 use pitr_archive::snapshots::folders::list_path;
-use pitr_archive::snapshots::{FileList, ListError};
+use pitr_archive::snapshots::{FileList, ListError, Snapshot};
 use pitr_archive::table_file::{FileCipher, TableObject};
 use pitr_format::cipher::{DataKey, IV_LEN};
 use pitr_format::object_name::snapshot_file;
@@ -47,8 +47,19 @@ pub struct Base {
 impl Base {
     /// Opens the snapshot in a folder of an archive, with the keys of its storage.
     pub async fn open(archive: &Archive, folder: &str, tables: Tables) -> Result<Base, ListError> {
-        let (storage, path) = (archive.storage(), list_path(folder));
-        let list = FileList::of_archive(archive, folder).await?;
+        let snapshot = Snapshot::of_catalog(archive, Ts::ZERO, folder);
+        Base::of_snapshot(archive.storage(), &snapshot, tables).await
+    }
+
+    /// Like [`Base::open`], for any kind of snapshot.
+    #[doc(hidden)]
+    pub async fn of_snapshot(
+        storage: &SharedStorage,
+        snapshot: &Snapshot,
+        tables: Tables,
+    ) -> Result<Base, ListError> {
+        let (folder, path) = (&snapshot.folder, list_path(&snapshot.folder));
+        let list = snapshot.read_list(storage).await?;
         let key = match &list.key_id {
             Some(id) => Some(
                 require_keys(storage.as_ref(), &path)?

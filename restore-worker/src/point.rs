@@ -2,12 +2,12 @@
 
 use std::path::Path;
 
-use pitr_archive::inventory::{Inventory, Query};
+use pitr_archive::inventory::{Inventory, Query, gaps};
 use pitr_archive::plan::{JudgedPlan, WorkFiles};
 use pitr_archive::snapshots::folders::list_path;
 use pitr_archive::snapshots::{ListError, Snapshot, SnapshotState};
-use pitr_archive::verdict::{Facts, Origin, Verdict};
-use pitr_archive::{Archive, Damage, Plan, PlanError, Window};
+use pitr_archive::verdict::{Facts, Grade, Origin, Verdict};
+use pitr_archive::{Archive, Damage, Plan, PlanError, Window, states};
 use pitr_format::Ts;
 
 use crate::base::Base;
@@ -24,7 +24,8 @@ pub struct PointPlan {
     pub verdict: Verdict,
 }
 
-/// Plans the restore of all keys of the log to `time`, or to the latest time. Fails if the result would be inexact.
+/// Plans the restore of all keys of the log to `time`, or to the latest time. A long-term state of that time stands in for a log
+/// that cannot restore it. Fails if the result would be inexact.
 pub async fn plan_point(
     archive: &Archive,
     time: Option<Ts>,
@@ -34,6 +35,28 @@ pub async fn plan_point(
     let mut query = Query::all(archive);
     query.time = time.or(Some(Ts::MAX));
     let inventory = Inventory::load(archive, &query).await?;
+    let planned = plan_log(archive, &inventory, time, tables, temp_dir).await;
+    let is_refused = |at: &Ts| planned.is_err() || inventory.facts.at(*at).grade == Grade::Refused;
+    let Some(time) = time.filter(is_refused) else {
+        return planned;
+    };
+    let index: states::Entries = states::read(archive.storage().as_ref()).await?;
+    match states::choose(archive, &index.states, time) {
+        Some(state) if planned.is_err() || state.damage.is_none() => {
+            let (facts, snapshot) = (gaps::of_state(archive, state), Snapshot::of_state(state));
+            plan_from(archive, &facts, Some(snapshot), time, tables, temp_dir).await
+        }
+        _ => planned,
+    }
+}
+
+async fn plan_log(
+    archive: &Archive,
+    inventory: &Inventory,
+    time: Option<Ts>,
+    tables: &Tables,
+    temp_dir: &Path,
+) -> Result<PointPlan, PlanError> {
     let Some(time) = time.or(inventory.facts.latest().ok().flatten()) else {
         return Err(PlanError::NoCheckpoint {
             uri: archive.info.uri.clone(),
@@ -48,7 +71,7 @@ pub async fn plan_point(
                 .or(Err(refusal))
         }
         Err(refusal @ PlanError::NotProvenEmpty { .. }) => {
-            Err(lost_snapshot(&inventory, time).map_or(refusal, PlanError::Damage))
+            Err(lost_snapshot(inventory, time).map_or(refusal, PlanError::Damage))
         }
         planned => planned,
     }
@@ -76,7 +99,7 @@ async fn plan_from(
     let ranges = pitr_archive::coverage::ranges_of(&archive.info).unwrap_or_default();
     let (mut base, mut origin) = (None, Origin::state(facts.log_start));
     if let Some(snapshot) = snapshot {
-        let opened = match Base::open(archive, &snapshot.folder, tables.clone()).await {
+        let opened = match Base::of_snapshot(archive.storage(), &snapshot, tables.clone()).await {
             Err(ListError::Storage(error)) => return Err(error.into()),
             opened => opened.map_err(|error| Damage::new(list_path(&snapshot.folder), error))?,
         };

@@ -6,10 +6,11 @@
 
 use std::fs::{self, File, Permissions};
 use std::io;
-use std::os::unix::fs::PermissionsExt;
+use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown, lchown};
 use std::path::{Path, PathBuf};
 
 const SET_GROUP_ID: u32 = 0o2000;
+const STICKY: u32 = 0o1000;
 const GROUP_RIGHTS: u32 = 0o070;
 /// What a file can have of them.
 const GROUP_FILE_RIGHTS: u32 = 0o060;
@@ -48,6 +49,9 @@ pub(crate) fn create_below(existing: Option<&Path>, directory: &Path) -> io::Res
 fn share_folder(folder: &Path) {
     let shared = folder.parent().map_or(0, shared_rights);
     if let Ok(meta) = fs::metadata(folder) {
+        if let Some(owner) = folder.parent().and_then(|parent| owner_for(&meta, parent)) {
+            let _ = lchown(folder, Some(owner.uid()), Some(owner.gid()));
+        }
         let mode = meta.permissions().mode();
         if mode | shared != mode {
             let _ = fs::set_permissions(folder, Permissions::from_mode(mode | shared));
@@ -59,11 +63,21 @@ fn share_folder(folder: &Path) {
 pub(crate) fn share_file(folder: &Path, file: &File) {
     let shared = shared_rights(folder) & GROUP_FILE_RIGHTS;
     if let Ok(meta) = file.metadata() {
+        if let Some(owner) = owner_for(&meta, folder) {
+            let _ = fchown(file, Some(owner.uid()), Some(owner.gid()));
+        }
         let mode = meta.permissions().mode();
         if mode | shared != mode {
             let _ = file.set_permissions(Permissions::from_mode(mode | shared));
         }
     }
+}
+
+/// What root creates in the folder of another user is given to that user, whose service could not delete it otherwise. A folder with
+/// the sticky bit is not meant for one user.
+fn owner_for(created: &fs::Metadata, folder: &Path) -> Option<fs::Metadata> {
+    let folder = fs::metadata(folder).ok()?;
+    (created.uid() == 0 && folder.uid() != 0 && folder.mode() & STICKY == 0).then_some(folder)
 }
 
 /// What the group of a folder may do in all that is below it; nothing if it is not shared.

@@ -6,12 +6,14 @@ import pathlib
 import random
 import signal
 import subprocess
+import tempfile
 import time
+import unittest
 import urllib.request
 from collections.abc import Callable
 from typing import Any
 
-from harness.import_client import encode_key
+from harness.import_client import encode_key, new
 from harness.manual_clock import ManualClockCluster
 from harness.parts import Sidecar
 from harness.releases import KEY_PREFIX, archived_checkpoint
@@ -89,6 +91,13 @@ class Months:
         txn.ttl = ANSWER_SECONDS * 1000
         txn.put_together(list(changes), list(changes.values()))
         self.data |= changes
+
+    def write_hidden(self, key: bytes) -> None:
+        """Commits a key that TiKV's change stream omits."""
+        txn = self.client.begin()
+        txn.prewrite(key, b"hidden", key, context=new("kvrpcpb.Context", txn_source=1 << 16))
+        txn.commit([key])
+        self.data[key] = b"hidden"
 
     def advance_to(self, seconds: int) -> None:
         while self.seconds < seconds:
@@ -194,3 +203,17 @@ class Months:
     def scan(self, at: object, url: str | None = None) -> Data:
         lines = self.run("scan", "--at", at, "--temp-dir", self.place.folder, "--json", *self.key_flags, url=url).splitlines()
         return {bytes.fromhex(entry["key"]): bytes.fromhex(entry["value"]) for entry in map(json.loads, lines)}
+
+
+class WithWorkplace(unittest.TestCase):
+    def setUp(self) -> None:
+        folder = tempfile.TemporaryDirectory(prefix="tikv-pitr-states-")
+        self.addCleanup(folder.cleanup)
+        self.place = Workplace(folder.name)
+        self.addCleanup(self.place.stop_all)
+
+    def assert_states(self, it: Months, names: list[str], url: str | None = None) -> None:
+        """Asserts that the archive has exactly these states, each with what the client had written."""
+        self.assertEqual(it.names(url), names)
+        for name in names:
+            self.assertEqual(it.scan(name, url), it.expected[name], name)

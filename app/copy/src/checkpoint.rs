@@ -137,14 +137,14 @@ pub(crate) async fn advance(
     if !holes.is_empty() {
         let mut facts = Timeline::of(assumed).await?.inventory(None).await?.facts;
         facts.starts_empty = true;
-        facts.gaps.retain(|gap| gap.cause == Cause::Imported);
+
         facts
             .gaps
             .extend(holes.iter().map(|times| Gap::new(*times, Cause::Missing)));
-        let verdict = facts.at(target);
+        let verdict = facts.judge(target);
         checkpoint = verdict
             .gaps()
-            .find(|gap| gap.cause == Cause::Missing)
+            .find(|gap| gap.cause == Cause::Missing && holes.contains(&(gap.after, gap.up_to)))
             .map_or(target, |gap| gap.after);
     }
     let advances = checkpoint > reached || (copied.is_none() && checkpoint == target);

@@ -48,10 +48,6 @@ pub struct Copier {
     watched: Mutex<Option<Arc<Watched>>>,
     /// What the last full pass could not recover.
     lost: Mutex<Vec<Damage>>,
-    /// When the long-term states of the copy were last checked.
-    last_states_check: Mutex<Option<Instant>>,
-    /// What that check could not recover.
-    lost_of_states: Mutex<Vec<Damage>>,
     completeness_cache: Option<PathBuf>,
     /// The snapshot before which retention has left nothing.
     deleted_before: Mutex<Option<Ts>>,
@@ -80,8 +76,7 @@ impl Copier {
             last_full_pass: Mutex::default(),
             watched: Mutex::default(),
             lost: Mutex::default(),
-            last_states_check: Mutex::default(),
-            lost_of_states: Mutex::default(),
+
             completeness_cache: None,
             deleted_before: Mutex::default(),
         }
@@ -229,16 +224,11 @@ impl Copier {
         self.begin().await?;
         let mut damage = snapshots::copy_all(&self.transfer).await?;
 
-        // Taken, so that a check follows a pass that fails or is dropped.
-        let last = self.last_states_check.lock().take();
-        let mut checked = last.filter(|at| at.elapsed() < FULL_PASS_INTERVAL);
-        let pass = Box::pin(states::copy_all(&self.transfer, checked.is_none())).await?;
-        if let Some(lost) = pass.lost {
-            *self.lost_of_states.lock() = lost;
-            checked = Some(Instant::now());
+        let has_copied = Box::pin(states::copy_all(&self.transfer, &mut damage)).await?;
+        if has_copied {
+            // A truncation may have been deleting files that the new states share.
+            *self.last_full_pass.lock() = None;
         }
-        *self.last_states_check.lock() = checked;
-        damage.extend(pass.damage);
         Ok(damage)
     }
 
@@ -276,14 +266,14 @@ impl Copier {
         let pass = log::copy_metas(transfer, &pair, is_full).await?;
         let of_source = other_tools::copy(transfer, &pair, &mut damage).await?;
         if is_full {
-            Box::pin(snapshots::recover(transfer, &pair)).await?;
+            let of_states = Box::pin(snapshots::recover(transfer, &pair)).await?;
             let lost = Box::pin(losses::recover(
                 transfer,
                 &pair,
                 self.completeness_cache.as_deref(),
             ))
             .await?;
-            *self.lost.lock() = lost;
+            *self.lost.lock() = [lost, of_states].concat();
         }
         let recent =
             RecentObjects::list(&transfer.to, pair.source.info.log_max.unwrap_or_default()).await?;
@@ -325,7 +315,7 @@ impl Copier {
             );
         }
         let mut lost = self.lost.lock().clone();
-        lost.extend(self.lost_of_states.lock().clone());
+
         lost.extend(
             facts
                 .damaged_snapshots

@@ -92,6 +92,7 @@ pub(crate) async fn prepare(
         ring.iter().for_each(|ring| catalog.put_key_ring(ring));
         adopt_take_overs(catalog, &source);
         mirror_open_findings(catalog, source.catalog());
+
         adopt_gaps(catalog, source.catalog(), &notes);
     })
     .await?;
@@ -159,6 +160,8 @@ pub(crate) fn adopt_gaps(catalog: &mut Catalog, other: &Catalog, notes: &[Ingest
             catalog.put_unlogged(*change);
         }
     }
+    catalog.put_logged_ddl(&other.logged_ddl);
+    catalog.audit.merge(&other.audit);
 }
 
 /// Returns whether a difference reaches a log that begins at `start`, by a snapshot that was derived before it was found.

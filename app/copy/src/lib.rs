@@ -20,6 +20,7 @@ mod findings;
 mod forks;
 mod log;
 mod losses;
+mod mirror;
 mod other_tools;
 mod remaining;
 pub mod repair;

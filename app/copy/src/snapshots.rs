@@ -1,24 +1,24 @@
 //! Copies the finished snapshots of an archive, newest first: that one lets the copy restore the present.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeSet, HashMap};
+use std::collections::BTreeSet;
 
-use futures::{StreamExt, TryStreamExt};
 use pitr_archive::Damage;
 use pitr_archive::lineage::evidence::Depth;
-use pitr_archive::stored::StoredObject;
-use pitr_failure::{Exit, Failure};
+use pitr_archive::snapshots::{Snapshot, SnapshotState};
+use pitr_failure::Failure;
 use pitr_format::Ts;
-use pitr_format::catalog::{self, Catalog, SnapshotEntry};
-use pitr_format::object_name::{BACKUP_LOCK, FILE_DIGESTS, SNAPSHOT_HEAD};
+use pitr_format::catalog::{Catalog, SnapshotEntry};
+use pitr_format::object_name::SNAPSHOT_HEAD;
 use pitr_timeline::catalog::describe_snapshot;
-use pitr_timeline::snapshot_folders::{self, is_referring, list_path};
-use pitr_timeline::snapshot_head::{self, Head};
-use pitr_timeline::{base, references, summary};
+use pitr_timeline::snapshot_folders::{folder_of, is_referring, list_path};
+use pitr_timeline::states::{record, store};
+use pitr_timeline::{Timeline, base, references};
 
 use crate::checkpoint::missed;
 use crate::destination::{self, Pair, update_catalog};
-use crate::transfer::{Transfer, TransferError, Write, tolerate, unless_refused};
+use crate::mirror::{self, Mirror};
+use crate::transfer::{Transfer, TransferError, tolerate, unless_refused};
 
 /// Copies those that the copy lacks. Returns the damage that has kept some from being copied.
 pub(crate) async fn copy_all(transfer: &Transfer) -> Result<Vec<Damage>, Failure> {
@@ -113,51 +113,45 @@ async fn adopt_truncation_point(
     .await
 }
 
-/// Copies again what is missing or truncated in the snapshots that were copied. What stays damaged shows when the copy is examined.
-pub(crate) async fn recover(transfer: &Transfer, pair: &Pair) -> Result<(), Failure> {
-    let catalog = pair.copy.catalog();
-    let sizes = sizes_in_copy(transfer).await?;
-    let listed = snapshot_folders::objects(&transfer.from).await?;
-    let incomplete: BTreeSet<_> = listed
+/// Copies again what the snapshots and the long-term states of the copy have lost. Returns what stays lost of the states. That of the
+/// others shows when the copy is examined.
+pub(crate) async fn recover(transfer: &Transfer, pair: &Pair) -> Result<Vec<Damage>, Failure> {
+    let timeline = Timeline::of(pair.copy.clone()).await?;
+    let mut mirror = Mirror::new(transfer).await?;
+    let offered = mirror::sizes(&transfer.from).await?;
+    let differing = offered
         .iter()
-        .filter(|listed| sizes.get(&listed.object.path) < Some(&listed.object.size))
-        .filter_map(|listed| Some(snapshot_folders::folder_of(&listed.object.path)?.1))
+        .filter(|(path, size)| mirror.sizes.get(*path) < Some(size));
+    let incomplete: BTreeSet<_> = differing
+        .filter_map(|(path, _)| Some(folder_of(path)?.1))
         .collect();
-    for entry in &catalog.snapshots {
-        let is_incomplete = entry
-            .uses
-            .iter()
-            .chain([&entry.folder])
-            .any(|folder| incomplete.contains(folder));
-        // The source may have created another snapshot of the same time since.
-        let is_same = pair
-            .source
-            .catalog()
-            .snapshot(&entry.folder)
-            .is_none_or(|other| other.list_digest == entry.list_digest);
-        if is_copied(catalog, &entry.folder)
-            && is_incomplete
-            && is_same
-            && entry.at >= pair.copy.info.log_min()
-        {
-            unless_refused(tolerate(
-                copy_one(transfer, pair, entry.at, &entry.folder).await,
-            ))?;
+    let mut snapshots = timeline.inventory(None).await?.snapshots;
+    snapshots.retain(|it| {
+        is_copied(pair.copy.catalog(), &it.folder)
+            && (it.state != SnapshotState::Usable || incomplete.contains(&it.folder))
+    });
+    // A damaged index must not stop the log, and is reported with the states.
+    let index = store::read(&transfer.to).await.unwrap_or_default();
+    snapshots.extend(index.states.iter().map(Snapshot::of_state));
+    for snapshot in &snapshots {
+        let is_in_doubt = snapshot.damage().is_some();
+        mirror.reads_files = is_in_doubt && offered.contains_key(&list_path(&snapshot.folder));
+        if unless_refused(mirror.heal(snapshot).await)?.is_none() {
+            let what = "the storage refuses to replace a damaged object";
+            mirror.lost.insert(Damage::new(&snapshot.folder, what));
         }
     }
-    Ok(())
+    mirror.record(&timeline).await?;
+    record::update_all(&pair.copy, &index).await;
+    let states = store::read(&transfer.to).await.unwrap_or_default().states;
+    let damage = states.into_iter().filter_map(|state| state.damage);
+    let lost: BTreeSet<_> = damage.map(|it| Damage::new(it.object, it.what)).collect();
+    Ok(lost.into_iter().collect())
 }
 
 fn is_copied(catalog: &Catalog, folder: &str) -> bool {
     let state = catalog.copy.as_ref();
     state.is_some_and(|state| state.snapshots.contains(folder))
-}
-
-async fn sizes_in_copy(transfer: &Transfer) -> Result<HashMap<String, u64>, Failure> {
-    let listed = snapshot_folders::objects(&transfer.to).await?.into_iter();
-    Ok(listed
-        .map(|listed| (listed.object.path, listed.object.size))
-        .collect())
 }
 
 /// Whether the retention of the source has deleted a snapshot, which begins with its head and its list.
@@ -176,43 +170,7 @@ async fn copy_one(
     at: Ts,
     folder: &str,
 ) -> Result<(), TransferError> {
-    let (path, entry) = (list_path(folder), pair.source.catalog().snapshot(folder));
-    let list = transfer.get(&transfer.from, &path).await?;
-    if entry
-        .and_then(|entry| entry.list_digest.as_ref())
-        .is_some_and(|digest| *digest != catalog::digest(&list))
-    {
-        return Err(Damage::new(path, "its SHA-256 does not match the catalog").into());
-    }
-    let meta =
-        snapshot_folders::decode(folder, &list).map_err(|error| Damage::new(&path, error))?;
-    let sizes = &sizes_in_copy(transfer).await?;
-    let files = meta
-        .files
-        .into_iter()
-        .map(|file| StoredObject::of_snapshot_file(folder, &file));
-    let missing = files.filter(|file| sizes.get(&file.path) != Some(&file.size));
-    futures::stream::iter(missing)
-        .map(|file| async move {
-            let is_truncated = sizes.get(&file.path).is_some_and(|size| *size < file.size);
-            let write = if is_truncated {
-                Write::Replace
-            } else {
-                Write::New
-            };
-            transfer.object(&file, write).await
-        })
-        .buffer_unordered(transfer.options.concurrency)
-        .try_collect::<()>()
-        .await?;
-    copy_head(transfer, pair.source.catalog(), folder).await?;
-    for name in [FILE_DIGESTS, BACKUP_LOCK] {
-        transfer.optional(&format!("{folder}{name}")).await?;
-    }
-    copy_summary(transfer, folder, sizes).await?;
-    if is_referring(folder) {
-        transfer.optional(&references::path_of_guard(at)).await?;
-    }
+    let entry = pair.source.catalog().snapshot(folder);
     let mut read_until = entry
         .or(pair.copy.catalog().snapshot(folder))
         .map_or(Ts::ZERO, |entry| entry.read_until);
@@ -233,16 +191,23 @@ async fn copy_one(
         folder: folder.to_owned(),
         ..SnapshotEntry::default()
     };
-    update_catalog(transfer, |catalog| {
-        if catalog.snapshot(folder).is_none() {
-            record(catalog, &announced);
+    let announce = async {
+        if is_referring(folder) {
+            transfer.optional(&references::path_of_guard(at)).await?;
         }
-    })
-    .await?;
-    transfer.complete(&path, list).await?;
+        update_catalog(transfer, |catalog| {
+            if catalog.snapshot(folder).is_none() {
+                record(catalog, &announced);
+            }
+        })
+        .await
+    };
+    let snapshot = Snapshot::of_catalog(&pair.source, at, folder);
+    let mut mirror = Mirror::new(transfer).await?;
+    mirror.complete(&snapshot, announce).await?;
     let described = describe_snapshot(&transfer.to, folder)
         .await?
-        .ok_or_else(|| Damage::new(&path, "the copy cannot read it back"))?;
+        .ok_or_else(|| Damage::new(list_path(folder), "the copy cannot read it back"))?;
     Ok(update_catalog(transfer, |catalog| {
         record(catalog, &described);
         if let Some(head) = pair.source.catalog().snapshot_head(folder) {
@@ -253,54 +218,4 @@ async fn copy_one(
         }
     })
     .await?)
-}
-
-/// A summary is written after its snapshot and then grows, so it often arrives only with [`recover`].
-async fn copy_summary(
-    transfer: &Transfer,
-    folder: &str,
-    sizes: &HashMap<String, u64>,
-) -> Result<(), Failure> {
-    let path = summary::path(folder);
-    let Ok(bytes) = tolerate(transfer.get(&transfer.from, &path).await)? else {
-        return Ok(());
-    };
-    let write = match sizes.get(&path) {
-        None => Write::New,
-        Some(size) if *size < bytes.len() as u64 => Write::Replace,
-        Some(_) => Write::Never,
-    };
-    match transfer.put(&path, bytes.into(), write).await {
-        // Under a retention policy, the shorter one stays. It is valid, and a restore reads the files that it lacks.
-        Err(failure) if write == Write::Replace && failure.exit() != Exit::TryAgain => Ok(()),
-        result => unless_refused(result).map(drop),
-    }
-}
-
-/// Without its head, a snapshot of some keys would be taken for one of all keys.
-async fn copy_head(
-    transfer: &Transfer,
-    source: &Catalog,
-    folder: &str,
-) -> Result<(), TransferError> {
-    let path = format!("{folder}{SNAPSHOT_HEAD}");
-    let stored = tolerate(transfer.get(&transfer.from, &path).await)?;
-    let replacement = snapshot_head::replacement(source, folder, stored.as_deref().ok());
-    let bytes = match replacement.map_or(stored, Ok) {
-        Ok(bytes) => bytes,
-        // Those of other tools have none.
-        Err(_)
-            if transfer
-                .from
-                .head(&list_path(folder))
-                .await
-                .map_err(Failure::from)?
-                .is_some() =>
-        {
-            return Ok(());
-        }
-        Err(damage) => return Err(damage.into()),
-    };
-    serde_json::from_slice::<Head>(&bytes).map_err(|error| Damage::new(&path, error))?;
-    Ok(transfer.complete(&path, bytes).await?)
 }

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use pitr_archive::{Archive, Env};
+use pitr_capture::OpenStorage;
 use pitr_encryption::Keys;
 use pitr_failure::Failure;
 use pitr_format::sha256::Sha256;
@@ -21,7 +22,6 @@ use pitr_timeline::{Timeline, base, lineage, snapshot_folders};
 
 use crate::config::{Config, StorageConfig};
 use crate::earlier_identity::EarlierIdentity;
-use crate::serve::OpenStorage;
 
 /// Begins the variables with the credentials of the second copy, as in `TIKV_PITR_COPY_AWS_ACCESS_KEY_ID`.
 const COPY_PREFIX: &str = "TIKV_PITR_COPY_";

@@ -186,7 +186,7 @@ async fn verify_live(
         .inventory(Some(Ts::MAX))
         .await?
         .facts
-        .present()
+        .judge_present()
         .grade
         >= Grade::Inexact
     {

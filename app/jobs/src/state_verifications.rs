@@ -5,7 +5,8 @@ use std::time::Duration;
 use pitr_failure::Failure;
 use pitr_foundation::time;
 use pitr_operations::states;
-use pitr_timeline::states::store;
+use pitr_timeline::catalog;
+use pitr_timeline::states::{losses, store};
 
 use crate::{CHECK_INTERVAL, Host, Job, Load};
 
@@ -37,19 +38,23 @@ impl<H: Host> Job<H> for StateVerifications {
     }
 
     async fn run(&mut self, host: &H) -> Result<(), Failure> {
-        self.has_run = true;
+        let is_first_run = !std::mem::replace(&mut self.has_run, true);
         let storage = host.open_archive()?;
+        let archive = catalog::open(&storage).await?;
         let index = store::read(&storage).await?;
-        if index.is_lost() {
-            // Until it is stored again, every reader has to read the records of all states.
+        // Lost states are in no metric, so the failure of this job raises their alert.
+        let result = losses::check(&archive, &index);
+        if index.is_lost() || (is_first_run && index.generation > 0) {
+            // A lost index makes every reader read the records of all states. Version 0.3.0 has not registered its states.
             let storage = storage.clone();
             host.execute(Load::Metadata, async move |_| {
-                store::update(&storage, |_| Ok(())).await.map(drop)
+                losses::register(&storage, &store::update(&storage, |_| Ok(())).await?).await;
+                Ok(())
             })
             .await?;
         }
         if !states::is_verification_due(&index, time::local_now()) {
-            return Ok(());
+            return result;
         }
 
         let damage = host
@@ -68,6 +73,6 @@ impl<H: Host> Job<H> for StateVerifications {
                 "long-term states are damaged; `tikv-pitr status` lists them"
             );
         }
-        Ok(())
+        result
     }
 }

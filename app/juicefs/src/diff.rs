@@ -137,7 +137,7 @@ impl Differences {
         let to = data.plan().restored;
         check_order(from, to)?;
         Ok(Differences {
-            warnings: merge_warnings(&first.warnings, data.plan().warnings()),
+            warnings: merge_warnings(&first.warnings, &data.plan().warnings()),
             changed,
             data,
             earlier: None,
@@ -152,7 +152,7 @@ impl Differences {
         let moments = [earlier.plan().restored, data.plan().restored];
         check_order(moments[0], moments[1])?;
         Ok(Differences {
-            warnings: merge_warnings(earlier.plan().warnings(), data.plan().warnings()),
+            warnings: merge_warnings(&earlier.plan().warnings(), &data.plan().warnings()),
             changed,
             data,
             earlier: Some(Box::new(earlier)),
@@ -348,7 +348,7 @@ async fn earliest(source: &LogSource) -> Result<Option<Ts>, Failure> {
         Begin::Tables(backup) => Some(backup.ts()),
         Begin::LogOnly => Some(source.timeline.info().log_min()),
         Begin::After(at) => Some(*at),
-        Begin::Newest | Begin::Preferred(_) => {
+        Begin::LongTerm | Begin::Newest | Begin::Preferred(_) => {
             let window = ArchiveFacts::read(&source.timeline).await?.window();
             window.stretches().first().map(|(first, _)| *first)
         }

@@ -18,7 +18,7 @@ use pitr_restore_worker::engine::rocks::RocksEngine;
 use pitr_restore_worker::target::EngineTarget;
 use pitr_timeline::completeness::Verdict;
 use pitr_timeline::tidb::{DdlReport, unreadable};
-use pitr_timeline::{CheckedState, LogSource, Writing};
+use pitr_timeline::{CheckedState, LogSource, Purpose, Writing};
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -127,6 +127,7 @@ async fn write(
         let examined = plan.examine_ddl(&options.temp_dir).await;
         examined.map_err(|failure| unreadable(&failure))?;
     }
+    let trust = plan.trust(Purpose::Keys);
     Ok(RestoredDirectory {
         archive: plan.slices.uri.clone(),
         directory: directory.display().to_string(),
@@ -136,9 +137,9 @@ async fn write(
         seconds,
         scan_digest: report.expected_scan.to_string(),
         keys: seen.count(),
-        verified: plan.why_unverified().is_none(),
+        verified: trust.require().is_ok(),
         completeness: plan.completeness(),
-        has_doubts: !plan.is_exact(),
+        has_doubts: !trust.is_exact(),
         tidb: plan.ddl().cloned(),
         warnings: plan.warnings().iter().map(Advice::from).collect(),
     })

@@ -21,7 +21,7 @@ use pitr_storage::cloud::CloudAccess;
 use pitr_timeline::last_proof::{self, Look};
 use pitr_timeline::plan::{LogState, RestorePlan};
 use pitr_timeline::tidb::{may_have_schema, unreadable};
-use pitr_timeline::{CheckedState, KeySelection, LogSource, Warning};
+use pitr_timeline::{CheckedState, KeySelection, LogSource, Purpose, Warning};
 use tokio::time::sleep;
 
 use super::archived_volumes::refuse_missing_volume;
@@ -532,7 +532,7 @@ impl Restored {
                 .action("remove it with `--remove-volume --yes` and restore it again; make sure that no client mounts it meanwhile"),
             None => failure,
         })?;
-        let Some(missing) = self.plan.why_unverified() else {
+        let Err(missing) = self.plan.trust(Purpose::Keys).require() else {
             return Ok(());
         };
         let what = format!("restored, but {}", missing.what);
@@ -563,7 +563,8 @@ async fn examine_tidb(
 
 /// Leaves the result in the archive of a log, where `status` finds it.
 async fn record(restored: &Restored) {
-    let Some(LogState { timeline, .. }) = &restored.plan.log else {
+    let plan = &restored.plan;
+    let (Some(LogState { timeline, .. }), None) = (&plan.log, plan.long_term()) else {
         return;
     };
     let look = Look {

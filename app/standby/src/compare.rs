@@ -32,7 +32,7 @@ pub(crate) async fn open(
     let mut source = LogSource::at(timeline.clone(), When::at(state.restored));
     source.policy.begin = match &state.base {
         // A given snapshot would be checked against the log, which no longer has that time.
-        Some(base) if state.long_term().is_some() => Begin::Preferred(base.ts),
+        Some(_) if state.long_term().is_some() => Begin::LongTerm,
         Some(base) => Begin::Given(Box::new(base.clone())),
         None => Begin::LogOnly,
     };

@@ -8,7 +8,9 @@ use pitr_archive::verdict::Origin;
 use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
 use pitr_foundation::time;
-use pitr_timeline::{Begin, CheckedState, KeySelection, Policy, Timeline, Warning, When, doubts};
+use pitr_timeline::{
+    Begin, CheckedState, KeySelection, Policy, Purpose, Timeline, Warning, When, doubts,
+};
 
 use crate::seat::Seat;
 use crate::state::{Cause, Content, Data, Position, StepKind};
@@ -101,7 +103,9 @@ pub(crate) async fn first_bypass(
     let mut origin = Origin::state(position.since);
     origin.based_on = position.based_on.map_or(position.since, Ts::new);
 
-    let later = facts.from_origin(origin, Ts::MAX);
+    let later = facts
+        .for_purpose(Purpose::Standby)
+        .judge_from(origin, Ts::MAX);
     Ok(later.gaps().min_by_key(|gap| gap.after).map(|gap| Bypass {
         after: gap.after,
         what: doubts::describe(gap),
@@ -166,16 +170,16 @@ pub(crate) fn snapshot_of(state: &CheckedState) -> Ts {
 
 /// See [`Position::based_on`].
 pub(crate) fn based_on(state: &CheckedState) -> Option<u64> {
-    let based_on = state.verdict()?.origin?.based_on;
+    let based_on = state.trust(Purpose::Standby).origin?.based_on;
     (based_on < snapshot_of(state)).then(|| based_on.get())
 }
 
 /// Why nothing proves that a state is complete.
 pub(crate) fn why_unproven(state: &CheckedState) -> Option<String> {
-    let mut warnings = state.warnings().iter();
+    let mut warnings = state.warnings().into_iter();
     warnings
         .find(|warning| matches!(warning, Warning::UnknownCompleteness(_)))
-        .map(ToString::to_string)
+        .map(|warning| warning.to_string())
 }
 
 /// Returns the time up to which a state depends on no unproven log.
@@ -190,11 +194,8 @@ pub(crate) fn bytes_of(state: &CheckedState) -> u64 {
 
 /// Describes a change that a state may lack because it bypassed the log.
 pub(crate) fn bypass_in(state: &CheckedState) -> Option<String> {
-    state
-        .verdict()?
-        .gaps()
-        .find(|gap| !gap.cause.is_lack_of_proof())
-        .map(doubts::describe)
+    let verdict = state.trust(Purpose::Standby);
+    verdict.gaps().next().map(doubts::describe)
 }
 
 /// A state, or why the archive cannot provide it.

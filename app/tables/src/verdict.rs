@@ -7,11 +7,10 @@
 //! The record of an ingest has only an interval, without keys or amounts. So an import during an index build cannot be distinguished from
 //! the index. That is only a warning, because otherwise every export after `ADD INDEX` would fail.
 
-use pitr_archive::verdict::{Cause, Gap, Grade};
+use pitr_archive::verdict::{self, Cause, Gap, Grade, Purpose};
 use pitr_failure::{Code, Failure};
-use pitr_format::catalog::UnloggedKind;
 use pitr_foundation::time;
-use pitr_timeline::tidb::{Period, is_ingest_of};
+use pitr_timeline::tidb::Period;
 use pitr_timeline::{CheckedState, Warning, doubts};
 
 /// What the user of some rows has to know.
@@ -26,16 +25,19 @@ pub struct Judgement {
 impl Judgement {
     /// Judges the records of the catalog. An unlogged change has no keys, so it counts only in the period from which rows are read.
     pub(crate) fn of_catalog(state: &CheckedState) -> Self {
-        Self::of(state, |gap| !matches!(gap.cause, Cause::Unlogged(_)))
+        Self::new(
+            &state.warnings(),
+            &state.trust(Purpose::Schema),
+            &state.slices.uri,
+        )
     }
 
     /// `index_builds`: the jobs that have ingested the entries of indexes.
     pub(crate) fn of_rows(state: &CheckedState, index_builds: &[Period]) -> Self {
-        let mut judgement = Self::of(state, |gap| concerns_rows(gap, index_builds));
-        if let Some(verdict) = state.verdict() {
-            let warning = describe_index_ingests(&verdict.findings, index_builds);
-            judgement.warnings.extend(warning);
-        }
+        let verdict = state.trust(Purpose::Rows(index_builds.to_vec()));
+        let mut judgement = Self::new(&state.warnings(), &verdict, &state.slices.uri);
+        let warning = describe_index_ingests(&state.trust(Purpose::Keys).findings, index_builds);
+        judgement.warnings.extend(warning);
         judgement
     }
 
@@ -49,60 +51,25 @@ impl Judgement {
         self.doubt = self.doubt.take().or(other.doubt);
     }
 
-    fn of(state: &CheckedState, counts: impl Fn(&Gap) -> bool) -> Self {
-        let findings = state.verdict().map(|verdict| &verdict.findings);
-        let counted = findings.into_iter().flatten();
-        let uri = &state.slices.uri;
-        let mut judgement = Self::new(
-            state.warnings(),
-            counted.filter(|(_, gap)| counts(gap)),
-            uri,
-        );
-        if let Some(lost) = state.lost_meta() {
-            let doubt = Failure::new(Code::RowsNotVerified, lost.what)
-                .at(uri)
-                .action(lost.action);
-            judgement.doubt.get_or_insert(doubt);
-        }
-        judgement
-    }
-
-    fn new<'a>(
-        warnings: &[Warning],
-        findings: impl Iterator<Item = &'a (Grade, Gap)>,
-        uri: &str,
-    ) -> Self {
-        let (mut texts, mut doubt) = (Vec::new(), None);
-        for warning in warnings {
-            // The findings decide about the first, and the user has not typed the times that are read here.
-            if !matches!(warning, Warning::Unlogged(_) | Warning::Rounded(_)) {
-                texts.push(warning.to_string());
-            }
-            if warning.is_accepted_risk() || matches!(warning, Warning::DoubtfulSnapshot(_)) {
-                doubt.get_or_insert_with(|| warning.to_string());
-            }
-        }
-        // The worst one comes first.
-        let mut changes = findings.filter(|(_, gap)| gap.cause.change().is_some());
-        if let Some((grade, gap)) = changes.next() {
-            texts.push(format!("rows may be wrong: {}", doubts::describe(gap)));
-            if *grade >= Grade::Inexact {
-                doubt.get_or_insert_with(|| doubts::describe(gap));
-            }
-        }
+    fn new(warnings: &[Warning], verdict: &verdict::Judgement, uri: &str) -> Self {
+        // The verdict decides about the first, and the user has not typed the times that are read here.
+        let is_shown = |it: &&Warning| !matches!(it, Warning::Unlogged(_) | Warning::Rounded(_));
+        let shown = warnings.iter().filter(is_shown).map(Warning::to_string);
+        let worst = verdict.gaps().find(|gap| gap.cause.change().is_some());
+        let change = worst.map(|gap| format!("rows may be wrong: {}", doubts::describe(gap)));
+        let failure = |what| Failure::new(Code::RowsNotVerified, what).at(uri);
+        let risk = warnings.iter().find(|warning| warning.is_accepted_risk());
+        let inexact = verdict
+            .inexact_gaps(false)
+            .next()
+            .map(|gap| match gap.cause {
+                Cause::LostMeta(_) => failure(doubts::describe(gap)).action(doubts::remedy(gap)),
+                _ => failure(doubts::describe(gap)),
+            });
         Judgement {
-            warnings: texts,
-            doubt: doubt.map(|what| Failure::new(Code::RowsNotVerified, what).at(uri)),
+            warnings: shown.chain(change).collect(),
+            doubt: risk.map(|risk| failure(risk.to_string())).or(inexact),
         }
-    }
-}
-
-fn concerns_rows(gap: &Gap, index_builds: &[Period]) -> bool {
-    match &gap.cause {
-        Cause::Unlogged(change) => {
-            change.kind != UnloggedKind::SchemaChange && !is_ingest_of(index_builds, gap)
-        }
-        _ => true,
     }
 }
 
@@ -110,7 +77,7 @@ fn concerns_rows(gap: &Gap, index_builds: &[Period]) -> bool {
 fn describe_index_ingests(findings: &[(Grade, Gap)], index_builds: &[Period]) -> Option<String> {
     let (from, to) = findings
         .iter()
-        .filter(|(_, gap)| is_ingest_of(index_builds, gap))
+        .filter(|(_, gap)| gap.is_ingest_of(index_builds))
         .map(|(_, gap)| (gap.after, gap.up_to))
         .reduce(|(from, to), (after, up_to)| (from.min(after), to.max(up_to)))?;
     Some(format!(
@@ -124,7 +91,7 @@ fn describe_index_ingests(findings: &[(Grade, Gap)], index_builds: &[Period]) ->
 mod tests {
     use pitr_failure::Exit;
     use pitr_format::Ts;
-    use pitr_format::catalog::UnloggedChange;
+    use pitr_format::catalog::{UnloggedChange, UnloggedKind};
 
     use super::*;
 
@@ -136,16 +103,25 @@ mod tests {
         }
     }
 
+    fn judge_rows(gaps: Vec<Gap>, at_ms: u64, index_builds: Vec<Period>) -> verdict::Judgement {
+        let mut facts = verdict::Facts::of_log(Ts::ZERO, Some(Ts::MAX), true);
+        facts.gaps = gaps;
+        facts
+            .for_purpose(Purpose::Rows(index_builds))
+            .judge(Ts::compose(at_ms, 0))
+    }
+
     fn judge(kinds: &[UnloggedKind], grade: Grade, [start, end]: [u64; 2]) -> Judgement {
-        let index_builds = [(Ts::compose(start, 0), Ts::compose(end, 0))];
-        let changes: Vec<_> = kinds.iter().copied().map(change).collect();
-        let warnings: Vec<_> = changes.iter().copied().map(Warning::Unlogged).collect();
-        let findings: Vec<_> = changes
-            .iter()
-            .map(|change| (grade, Gap::of_change(*change)))
-            .filter(|(_, gap)| concerns_rows(gap, &index_builds))
-            .collect();
-        Judgement::new(&warnings, findings.iter(), "memory://")
+        let index_builds = vec![(Ts::compose(start, 0), Ts::compose(end, 0))];
+        let changes = kinds.iter().copied().map(change);
+        let warnings: Vec<_> = changes.clone().map(Warning::Unlogged).collect();
+        let at_ms = if grade == Grade::Inexact {
+            3_000
+        } else {
+            1_500
+        };
+        let verdict = judge_rows(changes.map(Gap::of_change).collect(), at_ms, index_builds);
+        Judgement::new(&warnings, &verdict, "memory://")
     }
 
     #[test]
@@ -193,7 +169,14 @@ mod tests {
             (Warning::DoubtfulSnapshot("a clone".into()), true),
             (Warning::UnknownCompleteness("no seal".into()), false),
         ] {
-            let judgement = Judgement::new(&[warning], std::iter::empty(), "memory://");
+            let gaps = match &warning {
+                Warning::DoubtfulSnapshot(what) => {
+                    vec![Gap::always(Cause::DoubtfulSnapshot(what.clone()))]
+                }
+                _ => Vec::new(),
+            };
+            let judgement =
+                Judgement::new(&[warning], &judge_rows(gaps, 1, Vec::new()), "memory://");
             assert_eq!(judgement.warnings.len(), 1);
             assert_eq!(judgement.doubt.is_some(), is_doubt);
         }

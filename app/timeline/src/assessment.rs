@@ -1,19 +1,23 @@
 //! Proves the whole log of an archive, for `gaps`, `verify data`, `keep` and retention, and records the result.
 
-use pitr_archive::Damage;
 use pitr_archive::coverage::{self, ProofScope};
 use pitr_archive::inventory::{Inventory, LastCheck, gaps};
-use pitr_archive::verdict::{Cause, Gap, Grade, Origin};
-use pitr_failure::{Advice, Failure};
+use pitr_archive::snapshots::Snapshot;
+use pitr_archive::verdict::{Cause, Gap, Grade, Judgement, Origin};
+use pitr_failure::{Advice, Code, Exit, Failure};
 use pitr_format::{EncodedRange, Ts};
 use pitr_foundation::ranges::RawRange;
+use pitr_foundation::time;
 use pitr_storage::ObjectVersion;
 
 use super::completeness::{Completeness, Verdict};
 use super::last_proof::{self, Look};
 use super::recovery_window::ArchiveFacts;
-use super::states::{self, State, choice};
-use super::{Begin, Timeline, When, begin, doubts, snapshot_folders};
+use super::states::choice;
+use super::{Timeline, When, begin, doubts, snapshot_folders};
+use crate::states::{damage, losses, store};
+use crate::time_gate::Limit;
+use crate::{LogSource, tidb};
 
 /// The result of [`assess`].
 pub struct Assessment {
@@ -27,8 +31,10 @@ pub struct Assessment {
     pub listed: Vec<ObjectVersion>,
     /// The completeness of the log, whatever the state of the snapshots is.
     log: Verdict,
-    /// The assessed time is that of a long-term state, of which the facts know nothing.
-    is_long_term: bool,
+    /// The long-term states that are missing or damaged. Only [`find_gaps`] checks that.
+    pub damaged_states: Vec<String>,
+    /// The verdict on a time that the user has specified.
+    requested: Option<Judgement>,
 }
 
 /// What is known of the bytes of records and snapshots.
@@ -72,15 +78,20 @@ pub async fn assess(
     )
     .await?;
     gaps::add_proof(&mut inventory.facts, &proof);
-    let (facts, log_alone) = (&inventory.facts, Origin::state(inventory.facts.log_start));
-    let first = facts.origins().next().unwrap_or(log_alone);
-    let verdict = facts.from_origin(facts.at(until).origin.unwrap_or(first), until);
-    let mut completeness = Completeness::of(archive, proof, facts, first, verdict).await?;
+    let facts = &mut inventory.facts;
+    Box::pin(tidb::review(timeline, until, facts)).await;
+    let first = facts
+        .origins()
+        .next()
+        .unwrap_or(Origin::state(facts.log_start));
+    let origins = [first, facts.judge(until).origin.unwrap_or(first)];
+    let mut completeness = Completeness::of(archive, proof, facts, origins).await?;
     let log = completeness.verdict();
     let archive = ArchiveFacts::of(timeline, inventory);
     completeness.add_other_times(&archive, first);
     Ok(Assessment {
-        is_long_term: false,
+        damaged_states: Vec::new(),
+        requested: None,
         completeness,
         archive,
         stale_checkpoint: None,
@@ -92,8 +103,8 @@ pub async fn assess(
 impl Assessment {
     /// The result of a restore to the assessed time, or to a newer snapshot at the end of the log.
     pub fn grade(&self) -> Grade {
-        if self.is_long_term {
-            return self.completeness.findings.grade;
+        if let Some(verdict) = &self.requested {
+            return verdict.grade;
         }
 
         let facts = &self.archive.inventory.facts;
@@ -103,23 +114,27 @@ impl Assessment {
         } else {
             until
         };
-        time.map_or(Grade::Refused, |time| facts.at(time).grade)
+        time.map_or(Grade::Refused, |time| facts.judge(time).grade)
     }
 
     /// The changes that bypassed the log before the assessed time, or that affect a restore to it.
     pub fn unlogged_changes(&self) -> impl Iterator<Item = &Gap> {
         let log = &self.completeness;
-        self.archive.inventory.facts.gaps.iter().filter(move |gap| {
-            let is_relevant =
-                gap.after < log.until || log.findings.gaps().any(|found| found == *gap);
-            gap.cause.change().is_some() && is_relevant
+        let recorded = self.archive.inventory.facts.gaps.iter();
+        let earlier = recorded.filter(|gap| {
+            gap.after < log.needed_after() && log.findings.gaps().all(|found| found != *gap)
+        });
+        earlier.chain(log.findings.gaps()).filter(|gap| {
+            gap.cause.change().is_some() || matches!(gap.cause, Cause::DoubtfulSnapshot(_))
         })
     }
 
     /// Whether objects are missing or damaged, although the assessed time can be restored.
     pub fn has_earlier_losses(&self) -> bool {
         let log = &self.completeness;
-        let is_damaged = !log.damage.is_empty() || !self.archive.damaged_snapshots.is_empty();
+        let is_damaged = !log.damage.is_empty()
+            || !self.damaged_states.is_empty()
+            || !self.archive.damaged_snapshots.is_empty();
         let is_lost = log.missing.iter().any(|interval| !interval.is_ingested);
         log.verdict() != Verdict::Gaps && (is_damaged || is_lost)
     }
@@ -165,7 +180,7 @@ impl Assessment {
             .iter()
             .filter(|gap| gap.cause.is_lack_of_proof())
             // The catalog has these, and may withdraw them.
-            .filter(|gap| !matches!(gap.cause, Cause::Unmonitored(_)))
+            .filter(|gap| !matches!(gap.cause, Cause::Unmonitored(_) | Cause::Unconfirmed))
             .map(times);
         check.unproven = last_proof::joined(
             unproven
@@ -188,18 +203,38 @@ impl Assessment {
 /// `gaps`: [`assess`] up to a time, or up to the end of the log. The result is recorded for `status`.
 pub async fn find_gaps(timeline: &Timeline, when: &When) -> Result<Assessment, Failure> {
     let archive = timeline.archive();
-    if archive.info.log_max.is_none() {
-        begin::latest(archive, &timeline.inventory(Some(Ts::MAX)).await?.facts)?;
-    }
-    if let Some(state) = Box::pin(choice::before_log(timeline, when, &Begin::Newest)).await? {
-        return Box::pin(assess_state(timeline, state)).await;
-    }
-    let until = begin::checkpoint_or(archive, when.point.as_ref(), when.now)?;
+    // The log has nothing after its checkpoint, which is no loss.
+    let end = archive.info.log_max.unwrap_or(archive.info.log_min());
+    let is_state = choice::before_log(timeline, when).await?.is_some();
+    let asked = when
+        .point
+        .as_ref()
+        .map(|it| it.resolve(when.now, Some(end)))
+        .transpose()?
+        .unwrap_or(end);
+    let until = if is_state { end } else { asked.min(end) };
     let mut assessed = assess(timeline, until, Content::AsLastRead).await?;
-    // The report lists a lost snapshot, but has no place for a lost checkpoint.
-    if assessed.archive.inventory.facts.lost_end.is_some() {
-        begin::resolve(archive, &assessed.archive.inventory.facts, when)?;
+    let facts = &assessed.archive.inventory.facts;
+    assessed.requested = when.fixed().map(|at| facts.judge(at));
+    if assessed
+        .requested
+        .iter()
+        .any(|it| asked > end || it.grade == Grade::Refused)
+        && let Some(of_snapshot) = Box::pin(assess_snapshot(timeline, when, is_state)).await?
+    {
+        assessed.requested = Some(of_snapshot.findings.clone());
+        assessed.completeness = of_snapshot;
+        return Ok(assessed);
     }
+    // The report lists a lost snapshot, but has no place for a lost checkpoint.
+    if facts.log_end.is_none() {
+        begin::latest(archive, facts)?;
+        begin::checkpoint_or(archive, None, when.now)?;
+    } else if facts.lost_end.is_some() {
+        begin::resolve(archive, facts, when)?;
+    }
+    Limit::Checkpoint(&archive.info).check(asked)?;
+    assessed.damaged_states = Box::pin(damaged_states(timeline)).await?;
     assessed.stale_checkpoint = doubts::stale_checkpoint(archive).await;
     if when.point.is_none() {
         assessed.record(timeline, "gaps", false).await;
@@ -209,20 +244,52 @@ pub async fn find_gaps(timeline: &Timeline, when: &When) -> Result<Assessment, F
     Ok(assessed)
 }
 
-/// [`assess`] for the time of a long-term state.
-async fn assess_state(timeline: &Timeline, state: State) -> Result<Assessment, Failure> {
-    let archive = timeline.archive();
-    states::open::list(archive.storage(), &state).await?;
-    let defect = match state.damage {
-        Some(damage) => Some(Cause::Damaged(Damage::new(damage.object, damage.what))),
-        None => state.doubt.map(Cause::Unmonitored),
+/// Returns the result for a time that a restore reads from a snapshot of any kind, without the log.
+async fn assess_snapshot(
+    timeline: &Timeline,
+    when: &When,
+    is_state: bool,
+) -> Result<Option<Completeness>, Failure> {
+    let mut opened = match LogSource::at(timeline.clone(), when.clone()).open().await {
+        Ok(opened) if opened.snapshot().is_some_and(|it| it.at == opened.restored) => opened,
+        Err(failure) if is_state => return Err(failure),
+        _ => return Ok(None),
     };
+    let states = Vec::from_iter(opened.long_term().cloned());
+    let examined = damage::examine(timeline, &states).await?;
+    if let Some(what) = examined.iter().find_map(describe_damage) {
+        return Err(Failure::new(Code::ArchiveDamaged, what).at(&timeline.info().uri));
+    }
+    let is_intact = !states.is_empty() || !opened.is_snapshot_in_doubt();
+    let log = opened.plan_mut().log.take().filter(|_| is_intact);
+    Ok(log.map(|log| log.completeness))
+}
 
-    let end = archive.info.log_max.unwrap_or(archive.info.log_min());
-    let mut assessed = assess(timeline, end, Content::AsLastRead).await?;
-    assessed.completeness = Completeness::of_state(archive, state.at, defect);
-    assessed.is_long_term = true;
-    Ok(assessed)
+async fn damaged_states(timeline: &Timeline) -> Result<Vec<String>, Failure> {
+    let index = match store::read(timeline.storage()).await {
+        Err(failure) if failure.exit() != Exit::TryAgain => return Ok(vec![failure.what]),
+        read => read?,
+    };
+    if timeline.archive().catalog().long_term.is_none()
+        && index.generation > 0
+        && !timeline.is_read_only
+    {
+        losses::register(timeline.storage(), &index).await;
+    }
+    let lost = losses::check(timeline.archive(), &index)
+        .err()
+        .map(|it| it.what);
+    let examined = damage::examine(timeline, &index.states).await?;
+    Ok(examined
+        .iter()
+        .filter_map(describe_damage)
+        .chain(lost)
+        .collect())
+}
+
+fn describe_damage(state: &Snapshot) -> Option<String> {
+    let (time, what) = (time::line(state.at), state.damage()?);
+    Some(format!("the long-term state of {time} is damaged: {what}"))
 }
 
 /// Fails if the plan with this scope lacks changes of `keys` after a time.
@@ -236,8 +303,7 @@ pub async fn refuse_gaps(
     let proof = coverage::examine(archive, scope, timeline.completeness_cache.as_deref()).await?;
     let mut facts = gaps::of_catalog(archive, EncodedRange::of_user_keys(keys));
     gaps::add_proof(&mut facts, &proof);
-    let verdict = facts.from_origin(origin, proof.objects.until);
-    Completeness::of(archive, proof, &facts, origin, verdict)
+    Completeness::of(archive, proof, &mut facts, [origin; 2])
         .await?
         .require()
 }

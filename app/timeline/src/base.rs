@@ -110,10 +110,26 @@ pub async fn open_in(archive: &Archive, folder: &str) -> Result<Base, Failure> {
     opened.map_err(|error| list_failure(error, archive.storage(), folder))
 }
 
-/// [`open_in`] without a key. An encrypted snapshot is [locked](Base::is_locked), and comes with the ID of its key.
-pub async fn open_list(archive: &Archive, folder: &str) -> Result<(Base, Option<String>), Failure> {
-    let list = FileList::of_archive(archive, folder).await;
-    base_of(list, archive.storage(), folder, None)
+/// Reads the file list of a snapshot, which takes no key.
+pub async fn read_list(storage: &SharedStorage, snapshot: &Snapshot) -> Result<FileList, Failure> {
+    let list = snapshot.read_list(storage).await;
+    list.map_err(|error| unreadable(error, storage, snapshot))
+}
+
+/// Other snapshots may have been removed by hand or by older versions.
+pub(super) fn unreadable(
+    error: ListError,
+    storage: &SharedStorage,
+    snapshot: &Snapshot,
+) -> Failure {
+    let is_damage = snapshot.long_term.is_some() && !matches!(error, ListError::Storage(_));
+    let failure = list_failure(error, storage, &snapshot.folder);
+    if !is_damage {
+        return failure;
+    }
+    let time = time::line(snapshot.at);
+    let what = format!("the long-term state of {time} is damaged: {}", failure.what);
+    Failure::new(Code::ArchiveDamaged, what).at(failure.place)
 }
 
 /// The key of an encrypted snapshot in an archive.

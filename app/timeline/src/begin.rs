@@ -2,6 +2,7 @@
 
 use pitr_archive::inventory::{Inventory, checkpoint, gaps};
 use pitr_archive::open::ArchiveInfo;
+use pitr_archive::snapshots::Snapshot;
 use pitr_archive::verdict::{Cause, Facts, Origin};
 use pitr_archive::{Archive, Damage, PlanError};
 use pitr_failure::restore::plan_failure;
@@ -11,19 +12,19 @@ use pitr_foundation::ranges::RawRange;
 use pitr_foundation::time::{self, Point};
 use pitr_restore_worker::base::Base;
 
-use super::base::SnapshotState;
 use super::recovery_window::DamagedSnapshot;
 use super::snapshot_folders::list_path;
 use super::states::{self, State};
 use super::{Begin, Timeline, When, doubts};
+use crate::states::choice;
 
 /// A point in time, and what a restore to it begins with.
 pub(super) struct Start {
     pub restored: Ts,
     /// The log alone if `None`.
     pub base: Option<Base>,
-    /// `base` was found to be damaged before.
-    pub is_in_doubt: bool,
+    /// What the archive knows about `base`, if it has chosen that.
+    pub snapshot: Option<Snapshot>,
     /// A newer snapshot that would have been chosen if it were not damaged.
     pub avoided: Option<DamagedSnapshot>,
     /// A newer snapshot to try if the log since `base` has a gap.
@@ -40,7 +41,7 @@ pub(super) async fn choose(
     begin: &Begin,
 ) -> Result<Start, Failure> {
     let (archive, info) = (timeline.archive(), timeline.info());
-    let (point, now) = (when.point.as_ref(), when.now);
+
     if info.backup_meta.is_none() {
         return Err(plan_failure(PlanError::NoBackupMeta {
             uri: info.uri.clone(),
@@ -73,17 +74,24 @@ pub(super) async fn choose(
         Begin::LogOnly => return as_asked(None, Origin::state(info.log_min())).await,
         Begin::After(at) => return as_asked(None, Origin::state(*at)).await,
         Begin::Preferred(at) => Some(*at),
+        Begin::LongTerm => {
+            let state = Box::pin(choice::find(timeline, when)).await?;
+            let expired = || Failure::new(Code::OutsideWindow, "the long-term state has expired");
+            return Box::pin(of_state(timeline, ranges, &state.ok_or_else(expired)?)).await;
+        }
         Begin::Newest => None,
     };
+    if let Some(state) = choice::before_log(timeline, when).await? {
+        return Box::pin(of_state(timeline, ranges, &state)).await;
+    }
     // Which time is the latest depends on the snapshots.
-    let asked = point.and_then(|point| point.resolve(now, None).ok());
-    let query = timeline.query(ranges, preferred.or(asked).or(Some(Ts::MAX)));
+    let query = timeline.query(ranges, preferred.or(when.fixed()).or(Some(Ts::MAX)));
     let inventory = Inventory::load(archive, &query).await?;
     let restored = resolve(archive, &inventory.facts, when)?;
     let facts = &inventory.facts;
     let newest = inventory.usable().next_back().map(|snapshot| snapshot.at);
     if facts
-        .at(restored)
+        .judge(restored)
         .gaps()
         .any(|gap| gap.cause == Cause::OutsideLog)
         && Some(restored) > facts.log_end
@@ -100,7 +108,7 @@ pub(super) async fn choose(
         .filter(|snapshot| snapshot.at <= restored);
     let damaged = earlier.rev().find_map(DamagedSnapshot::of);
     let base = match (&choice.snapshot, &damaged, facts.origins().next()) {
-        (Some(snapshot), ..) => Some(timeline.open_snapshot(&snapshot.folder).await?),
+        (Some(snapshot), ..) => Some(timeline.open_snapshot(snapshot).await?),
         _ if facts.starts_empty => None,
         (None, Some(damaged), _) => return Err(no_usable_snapshot(info, damaged)),
         (None, None, Some(first)) => return Err(before_first_snapshot(info, restored, first.at)),
@@ -110,8 +118,7 @@ pub(super) async fn choose(
     Ok(Start {
         restored,
         base,
-        is_in_doubt: chosen
-            .is_some_and(|snapshot| matches!(snapshot.state, SnapshotState::InDoubt(_))),
+        snapshot: chosen.cloned(),
         avoided: damaged
             .filter(|damaged| Some(damaged.at.ts()) > chosen.map(|snapshot| snapshot.at)),
         fallback: choice.fallback,
@@ -122,10 +129,10 @@ pub(super) async fn choose(
     })
 }
 
-/// Opens a long-term state. It was exact when it was created, and nothing that is known about the log concerns it.
-pub(super) async fn of_state(timeline: &Timeline, state: &State) -> Result<Start, Failure> {
-    let base = match states::open::base(timeline, state).await {
-        Err(failure) if is_of_list(&failure, state) => {
+async fn of_state(timeline: &Timeline, keys: &[RawRange], state: &State) -> Result<Start, Failure> {
+    let (archive, snapshot) = (timeline.archive(), Snapshot::of_state(state));
+    let base = match timeline.open_snapshot(&snapshot).await {
+        Err(failure) if failure.code == Code::ArchiveDamaged => {
             let damage = Damage::new(list_path(&state.folder), &failure.what);
             return Err(states::damage::explain(timeline, state, &damage, failure).await);
         }
@@ -134,16 +141,12 @@ pub(super) async fn of_state(timeline: &Timeline, state: &State) -> Result<Start
     Ok(Start {
         restored: state.at,
         base: Some(base),
-        is_in_doubt: state.damage.is_some(),
+        origin: snapshot.origin(archive),
+        snapshot: Some(snapshot),
         avoided: None,
         fallback: None,
-        facts: Facts::of_log(state.at, Some(state.at), false),
-        origin: Origin::snapshot(state.at, state.at),
+        facts: gaps::of_state(archive, state).for_keys(EncodedRange::of_user_keys(keys)),
     })
-}
-
-fn is_of_list(failure: &Failure, state: &State) -> bool {
-    failure.code == Code::ArchiveDamaged && failure.place.starts_with(&list_path(&state.folder))
 }
 
 /// A start for which the snapshots of the archive are not read.
@@ -155,12 +158,12 @@ async fn as_asked(
     origin: Origin,
 ) -> Result<Start, Failure> {
     let mut facts = gaps::of_catalog(archive, EncodedRange::of_user_keys(ranges));
-    facts.lost_end = checkpoint::lost_end(archive).await?;
+    checkpoint::examine(archive, &mut facts).await?;
     facts.snapshots.extend(origin.is_snapshot.then_some(origin));
     Ok(Start {
         restored: resolve(archive, &facts, when)?,
         base,
-        is_in_doubt: false,
+        snapshot: None,
         avoided: None,
         fallback: None,
         facts,

@@ -1,5 +1,6 @@
 //! The state of an archive at one point in time, after all checks that need no records. The others run while it is read.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::ops::Deref;
 use std::path::Path;
@@ -8,11 +9,12 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use pitr_archive::verdict::{Cause, Gap, Grade, Verdict};
+use pitr_archive::snapshots::Snapshot;
+use pitr_archive::verdict::{self, Cause, Facts, Purpose};
 use pitr_failure::restore::{restore_failure, stopped, target_error};
 use pitr_failure::{Advice, Code, Failure, NextCommand, advice};
-use pitr_format::catalog::{UnloggedChange, UnloggedKind};
-use pitr_format::{EncodedRange, Ts, r_keys};
+use pitr_format::catalog::UnloggedChange;
+use pitr_format::{EncodedRange, Ts};
 use pitr_foundation::cluster::{Cluster, scan};
 use pitr_foundation::{ranges, time};
 use pitr_proto::backup::File;
@@ -33,6 +35,7 @@ use super::states::{self, State};
 use super::tidb::{self, DdlReport};
 use super::volumes_read::VolumesRead;
 use super::{RequestedTime, Timeline, doubts, summary};
+use crate::Trust;
 
 /// What the user of a state has to know.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -152,13 +155,27 @@ pub struct CheckedState {
 pub(super) struct Origin {
     pub timeline: Timeline,
     pub watch: Watch,
-    pub verdict: Verdict,
+    pub facts: Facts,
+    pub begin: verdict::Origin,
+    /// What the archive knows about the snapshot, if it has chosen that.
+    pub snapshot: Option<Snapshot>,
+    /// Those that are not findings of the verdict.
     pub warnings: Vec<Warning>,
-    pub accept_destroyed: bool,
-    /// The snapshot was found to be damaged before, and nothing can replace it. It may have been repaired.
-    pub is_snapshot_in_doubt: bool,
-    /// The long-term state that is read instead of the log.
-    pub long_term: Option<Box<State>>,
+}
+
+impl Origin {
+    /// Returns all warnings, with one for each kind of unlogged change.
+    pub fn warnings(&self, at: Ts) -> Vec<Warning> {
+        let (mut all, mut kinds) = (self.warnings.clone(), BTreeSet::new());
+        for gap in self.facts.judge_from(self.begin, at).gaps() {
+            if let Cause::DoubtfulSnapshot(what) = &gap.cause {
+                all.push(Warning::DoubtfulSnapshot(what.clone()));
+            }
+            let change = gap.cause.change().filter(|it| kinds.insert(it.kind));
+            all.extend(change.map(Warning::Unlogged));
+        }
+        all
+    }
 }
 
 /// What a state passes on to the one that replaces it.
@@ -193,53 +210,31 @@ impl CheckedState {
     }
 
     /// What its user has to know.
-    pub fn warnings(&self) -> &[Warning] {
-        self.origin.as_ref().map_or(&[], |origin| &origin.warnings)
+    pub fn warnings(&self) -> Vec<Warning> {
+        let origin = self.origin.as_ref();
+        origin.map_or_else(Vec::new, |origin| origin.warnings(self.restored))
+    }
+
+    /// Its snapshot, if the archive has chosen one.
+    pub fn snapshot(&self) -> Option<&Snapshot> {
+        self.origin.as_ref()?.snapshot.as_ref()
     }
 
     /// The long-term state that it is read from. Its snapshot is then that state, to which no other snapshot may refer.
     pub fn long_term(&self) -> Option<&State> {
-        self.origin.as_ref()?.long_term.as_deref()
+        self.snapshot()?.long_term.as_deref()
     }
 
-    /// The verdict on it; `None` for a snapshot that belongs to no log.
-    pub fn verdict(&self) -> Option<&Verdict> {
-        self.origin.as_ref().map(|origin| &origin.verdict)
-    }
-
-    /// Whether the verdict proves that it equals the cluster.
-    pub fn is_exact(&self) -> bool {
-        let is_proven = |verdict: &Verdict| verdict.grade == Grade::Exact;
-        self.verdict().is_none_or(is_proven) && self.snapshot_doubt().is_none()
-    }
-
-    /// Why its snapshot may have another history than its log.
-    pub fn snapshot_doubt(&self) -> Option<String> {
-        self.warnings().iter().find_map(|warning| match warning {
-            Warning::DoubtfulSnapshot(what) => Some(what.clone()),
-            _ => None,
-        })
-    }
-
-    /// Why the restored data is not verified: [`CheckedState::known_missing_changes`] or [`CheckedState::lost_meta`].
-    pub fn missing_changes(&self) -> Option<Failure> {
-        self.known_missing_changes().or_else(|| self.lost_meta())
-    }
-
-    /// A gap or a doubtful snapshot that was accepted, or a change past the log that was not.
-    pub fn known_missing_changes(&self) -> Option<Failure> {
-        self.missing_changes_except(|_| false)
-    }
-
-    /// Like [`CheckedState::missing_changes`], with the result of [`CheckedState::examine_ddl`].
-    pub fn why_unverified(&self) -> Option<Failure> {
-        let Some(ddl) = &self.ddl else {
-            return self.missing_changes();
+    /// Returns how far it can be trusted for a purpose, by everything that has been read so far.
+    pub fn trust(&self, purpose: Purpose) -> Trust {
+        let at = self.restored;
+        let (mut facts, begin) = match &self.origin {
+            Some(origin) => (origin.facts.clone(), origin.begin),
+            None => (Facts::default(), verdict::Origin::snapshot(at, at)),
         };
-        let missing = self.missing_changes_except(|gap| ddl.explains(gap));
-        missing
-            .or_else(|| self.lost_meta())
-            .or_else(|| Some(ddl.failure()?.at(&self.slices.uri)))
+        facts.has_r_keys |= self.volumes.has_r_keys();
+        let verdict = facts.for_purpose(purpose).judge_from(begin, at);
+        Trust::new(verdict, &self.plan, self.ddl())
     }
 
     /// The result of [`CheckedState::examine_ddl`]; `None` before that, and without TiDB.
@@ -247,23 +242,15 @@ impl CheckedState {
         self.ddl.as_ref()
     }
 
-    /// Reads and judges the DDL jobs of TiDB. If none affects the state, recorded schema changes are removed from its verdict.
+    /// Reads the DDL jobs of TiDB, and adds the result to the facts of its verdict.
     pub async fn examine_ddl(&mut self, temp_dir: &Path) -> Result<(), Failure> {
         let (Some(log), None, None) = (&self.plan.log, &self.plan.volume, &self.ddl) else {
             return Ok(());
         };
         let report = Box::pin(tidb::examine(self, log, temp_dir)).await?;
 
-        if let Some(origin) = &mut self.origin
-            && report.as_ref().is_some_and(DdlReport::is_clean)
-        {
-            let verdict = &mut origin.verdict;
-            verdict.findings.retain(|(_, gap)| !is_schema_change(gap));
-            let worst = verdict.findings.iter().map(|(grade, _)| *grade).max();
-            verdict.grade = worst.unwrap_or(Grade::Exact);
-            origin.warnings.retain(|warning| {
-                !matches!(warning, Warning::Unlogged(change) if change.kind == UnloggedKind::SchemaChange)
-            });
+        if let (Some(origin), Some(report)) = (&mut self.origin, &report) {
+            report.add_to(&mut origin.facts);
         }
         self.ddl = report;
         Ok(())
@@ -271,36 +258,11 @@ impl CheckedState {
 
     /// Calls [`CheckedState::examine_ddl`] if the verdict has a schema change. After a failure, the verdict stands.
     pub async fn review_schema_changes(&mut self, temp_dir: &Path) {
-        let has_changes = |verdict: &Verdict| verdict.gaps().any(is_schema_change);
-        if self.verdict().is_some_and(has_changes)
+        if tidb::has_schema_change(&self.trust(Purpose::Keys))
             && let Err(failure) = self.examine_ddl(temp_dir).await
         {
             tracing::warn!(reason = failure.what, "the DDL jobs of TiDB cannot be read");
         }
-    }
-
-    fn missing_changes_except(&self, is_explained: impl Fn(&Gap) -> bool) -> Option<Failure> {
-        let origin = self.origin.as_ref()?;
-        let is_accepted = |gap: &Gap| {
-            let kind = gap.cause.change().map(|change| change.kind);
-            origin.accept_destroyed && kind == Some(UnloggedKind::RangeDelete)
-        };
-
-        let recorded = &origin.timeline.archive().catalog().unlogged;
-        // The records of a volume are read under its new name, but the verdict covers only its old keys.
-        let had_r_keys = self.volume.is_some()
-            || self.volumes.has_r_keys()
-            || recorded.iter().any(r_keys::is_loss);
-
-        let mut inexact = origin.verdict.inexact_gaps(had_r_keys);
-        let what = match inexact.find(|gap| !is_accepted(gap) && !is_explained(gap)) {
-            Some(gap) if gap.cause.is_uncaptured() => Some(gap.cause.to_string()),
-            other => other.map(doubts::describe),
-        };
-        let missing = what
-            .or_else(|| self.snapshot_doubt())
-            .map(|what| Failure::new(Code::RestoredAroundGaps, what).at(&self.slices.uri));
-        self.refuse_gaps().err().or(missing)
     }
 
     /// Looks for keys that begin with `r` in the restored cluster, if their changes may be missing. No process reads all records of a
@@ -332,15 +294,9 @@ impl CheckedState {
         log.is_some_and(|log| log.completeness.uncaptured().is_some())
     }
 
-    /// The failure for a log file of its period that no meta refers to, if `serve` did not supervise the log at that time.
-    pub fn lost_meta(&self) -> Option<Failure> {
-        self.log.as_ref()?.completeness.lost_meta()
-    }
-
     /// Whether its snapshot was found to be damaged before.
     pub fn is_snapshot_in_doubt(&self) -> bool {
-        let origin = self.origin.as_ref();
-        origin.is_some_and(|origin| origin.is_snapshot_in_doubt)
+        self.snapshot().and_then(Snapshot::damage).is_some()
     }
 
     /// Whether reading it has shown that a file of its snapshot is damaged.
@@ -489,7 +445,7 @@ impl CheckedState {
 
     fn refuse_replaced_volume(&self) -> Result<(), Failure> {
         let origin = self.origin.as_ref();
-        if origin.is_some_and(|origin| origin.accept_destroyed) {
+        if origin.is_some_and(|origin| origin.facts.accepts_range_deletes) {
             return Ok(());
         }
         self.volumes.refuse_replaced()
@@ -512,10 +468,6 @@ impl CheckedState {
             known_files: writing.known_files.unwrap_or(known_files),
         }
     }
-}
-
-fn is_schema_change(gap: &Gap) -> bool {
-    matches!(gap.cause, Cause::Unlogged(change) if change.kind == UnloggedKind::SchemaChange)
 }
 
 /// Passes nothing on once a volume is known to have been replaced.

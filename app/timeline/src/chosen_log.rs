@@ -1,15 +1,13 @@
 //! What of a log a restore reads. Some small requests are enough to know it, however long the log is.
 
-use std::collections::BTreeSet;
-
 use futures::future::OptionFuture;
 use pitr_archive::inventory::checkpoint;
 use pitr_archive::plan::{JudgedPlan, PlanError, WorkFiles};
-use pitr_archive::verdict::{self, Cause, Facts, Gap};
+use pitr_archive::verdict::{Cause, Gap, Grade, Judgement};
 use pitr_archive::{Archive, Damage};
 use pitr_failure::restore::plan_failure;
 use pitr_failure::{Code, Failure, advice, command};
-use pitr_format::{EncodedRange, Ts};
+use pitr_format::{EncodedRange, Ts, r_keys};
 use pitr_foundation::cluster::raw_keys;
 use pitr_foundation::ranges::{self, RawRange};
 use pitr_foundation::time::Point;
@@ -21,18 +19,17 @@ use super::completeness::Completeness;
 use super::meanwhile::Watch;
 use super::plan::{LogState, RestorePlan};
 use super::snapshot_head::Head;
-use super::states::{self, State, choice};
 use super::{
-    Begin, CheckedState, Choice, KeySelection, LogSource, Policy, RequestedTime, Timeline,
-    VolumeRename, Warning, When, base, begin, doubts, rounded,
+    Begin, CheckedState, Choice, KeySelection, LogSource, Policy, RequestedTime, VolumeRename,
+    Warning, When, base, begin, doubts, rounded,
 };
+
+const PAST_CHECKPOINT: &str = "the newest checkpoint is missing, so the log is read as far as its metadata proves it. Later changes may be lost";
 
 /// See the module.
 pub struct ChosenLog {
     origin: Origin,
-    facts: Facts,
-    begin: verdict::Origin,
-    accept_gaps: bool,
+    source: LogSource,
     /// The log is read beyond its checkpoint, which is missing.
     is_extended: bool,
     changes_only: bool,
@@ -40,43 +37,11 @@ pub struct ChosenLog {
     whole_base: Option<Base>,
     base: Option<Base>,
     window: Window,
-    requested: RequestedTime,
     volume: Option<VolumeRename>,
-    /// The same state from a snapshot that was avoided. It may have been repaired, and be the only way past a gap.
-    fallback: Option<LogSource>,
+    /// A snapshot that was avoided. It may have been repaired, and be the only way past a gap.
+    fallback: Option<Ts>,
     /// The result of [`ChosenLog::plan_by_keys`].
     planned: Option<JudgedPlan>,
-    /// What to read if the log lacks data.
-    replacement: Option<Box<Replacement>>,
-}
-
-/// The request for a long-term state that may exist at a time of the log.
-struct Replacement {
-    timeline: Timeline,
-    at: Ts,
-    keys: KeySelection,
-    policy: Policy,
-}
-
-impl Replacement {
-    /// Returns `refusal` unless there is such a state, and it can be opened.
-    async fn choose(&self, refusal: Failure) -> Result<ChosenLog, Failure> {
-        let archive = self.timeline.archive();
-        let Some(mut state) = choice::instead_of_log(archive, self.at, &refusal).await else {
-            return Err(refusal);
-        };
-        // The state was made from this log, and only a truncation records what has been found wrong with that since.
-        if state.doubt.is_none()
-            && let Ok(inventory) = Box::pin(self.timeline.inventory(Some(self.at))).await
-        {
-            let findings = archive.catalog().findings();
-            state.doubt = states::doubt::find(&state, &inventory.facts, findings);
-        }
-
-        let when = When::at(self.at);
-        let choosing = ChosenLog::new(&self.timeline, &when, &self.keys, &self.policy, Some(state));
-        Box::pin(choosing).await.or(Err(refusal))
-    }
 }
 
 /// Returns whether the log is read as far as its metadata proves it, because its newest checkpoint is lost.
@@ -102,45 +67,33 @@ async fn reads_past_checkpoint(
 }
 
 impl ChosenLog {
-    /// Resolves the moment, and chooses the snapshot with which a restore to it begins.
-    pub async fn of(
-        timeline: &Timeline,
-        when: &When,
-        keys: &KeySelection,
-        policy: &Policy,
-    ) -> Result<Self, Failure> {
-        let state = Box::pin(choice::before_log(timeline, when, &policy.begin)).await?;
-        let at = choice::replaceable(timeline.archive(), when, &policy.begin);
-        let replacement = at.filter(|_| state.is_none()).map(|at| {
-            Box::new(Replacement {
-                timeline: timeline.clone(),
-                at,
-                keys: keys.clone(),
-                policy: policy.clone(),
-            })
-        });
-        let chosen = Box::pin(Self::new(timeline, when, keys, policy, state)).await;
-        match (chosen, replacement) {
-            (Ok(chosen), replacement) => Ok(ChosenLog {
-                replacement,
-                ..chosen
-            }),
-            (Err(refusal), Some(replacement)) => Box::pin(replacement.choose(refusal)).await,
-            (Err(refusal), None) => Err(refusal),
+    /// Resolves the time, and chooses the snapshot with which a restore to it begins.
+    pub(super) async fn of(source: &LogSource) -> Result<Self, Failure> {
+        let chosen = Box::pin(Self::new(source)).await;
+        let is_offered = |log: &Self| log.verdict().grade < Grade::Refused;
+        if !chosen.as_ref().is_ok_and(is_offered)
+&& let Some(other) = source.as_long_term()
+&& let Ok(state) = Box::pin(Self::new(&other)).await
+// The recorded loss of the log may have been repaired.
+&& (chosen.is_err() || state.origin.snapshot.iter().all(|it| it.damage().is_none()))
+        {
+            return Ok(state);
         }
+        chosen
     }
 
-    /// `long_term`: the state that is read instead of the log.
-    async fn new(
-        timeline: &Timeline,
-        when: &When,
-        keys: &KeySelection,
-        policy: &Policy,
-        long_term: Option<State>,
-    ) -> Result<Self, Failure> {
-        let mut timeline = timeline.clone();
-        let is_extended = long_term.is_none()
-            && !matches!(policy.begin, Begin::After(_))
+    /// The verdict by what earlier checks have recorded.
+    fn verdict(&self) -> Judgement {
+        (self.origin.facts).judge_from(self.origin.begin, self.window.restored)
+    }
+
+    async fn new(source: &LogSource) -> Result<Self, Failure> {
+        let LogSource { when, policy, .. } = source;
+        let mut timeline = source.timeline.clone();
+        let is_extended = !matches!(policy.begin, Begin::After(_) | Begin::LongTerm)
+            && when
+                .fixed()
+                .is_none_or(|at| at >= timeline.info().log_min())
             && reads_past_checkpoint(timeline.archive(), when, policy).await?;
         if is_extended {
             timeline.archive = checkpoint::with_proven_end(timeline.archive()).await?;
@@ -148,7 +101,7 @@ impl ChosenLog {
         let timeline = &timeline;
         let (archive, logged) = (timeline.archive(), timeline.ranges());
         let uri = &archive.info.uri;
-        let (ranges, volume) = match keys {
+        let (ranges, volume) = match &source.keys {
             KeySelection::Logged => (logged.to_vec(), None),
             KeySelection::Ranges(keys) if base::has_all(logged, keys) => (keys.clone(), None),
             KeySelection::Ranges(keys) => return Err(not_logged(keys, logged, uri)),
@@ -158,26 +111,19 @@ impl ChosenLog {
             ),
         };
         let is_latest = RequestedTime::of(when.point.as_ref()) == RequestedTime::Latest;
-        let point_in_log = when.point.as_ref().filter(|_| long_term.is_none());
-        let starting = async {
-            match &long_term {
-                Some(state) => Box::pin(begin::of_state(timeline, state)).await,
-                None => begin::choose(timeline, &ranges, when, &policy.begin).await,
-            }
-        };
         let (watch, stale, rounded, start) = tokio::join!(
             Watch::of(archive),
             OptionFuture::from(is_latest.then(|| doubts::stale_checkpoint(archive))),
-            rounded::warning(archive, point_in_log),
-            starting,
+            rounded::warning(archive, when.point.as_ref()),
+            begin::choose(timeline, &ranges, when, &policy.begin),
         );
         let watch = watch?;
-        let start = watch.explained(start).await?;
+        let mut start = watch.explained(start).await?;
         let is_narrowed = ranges != logged;
         let base = match &start.base {
             Some(whole) => {
-                let head = match &long_term {
-                    Some(state) => Some(states::open::head(archive.storage(), state)?),
+                let head = match &start.snapshot {
+                    Some(snapshot) => snapshot.read_head(archive.storage()).await?,
                     // It has checked its keys itself.
                     None if matches!(policy.begin, Begin::Tables(_)) => None,
                     None => base::head_for(whole, archive).await?,
@@ -194,35 +140,29 @@ impl ChosenLog {
         };
         let log_only = matches!(policy.begin, Begin::LogOnly);
         let changes_only = log_only && !archive.info.proven_empty();
-        let fallback = start.fallback.map(|at| LogSource {
-            timeline: timeline.clone(),
-            when: when.clone(),
-            keys: keys.clone(),
-            policy: Policy {
-                begin: Begin::Preferred(at),
-                ..policy.clone()
-            },
-        });
-        let state_doubt = long_term.as_ref().and_then(|state| state.doubt.clone());
-        let has_old_volumes = long_term.as_ref().is_some_and(|state| state.has_volumes);
+        let long_term = start.snapshot.as_ref().and_then(|it| it.long_term.as_ref());
         let warnings = [
-            state_doubt.map(Warning::DoubtfulSnapshot),
-            has_old_volumes.then_some(Warning::OldContents),
-            rounded.map(Warning::Rounded),
+            long_term
+                .filter(|state| state.has_volumes)
+                .map(|_| Warning::OldContents),
+            rounded
+                .filter(|_| long_term.is_none())
+                .map(Warning::Rounded),
             start.avoided.map(Warning::AvoidedSnapshot),
-            policy.snapshot_doubt.clone().map(Warning::DoubtfulSnapshot),
             changes_only.then(|| Warning::ChangesOnly(archive.info.log_min())),
-is_extended.then(|| Warning::StaleCheckpoint("the newest checkpoint is missing, so the log is read as far as its metadata proves it. Later changes may be lost".into())),
+            is_extended.then(|| Warning::StaleCheckpoint(PAST_CHECKPOINT.into())),
             stale.flatten().map(Warning::StaleCheckpoint),
         ];
         let after = match policy.begin {
             Begin::After(at) => Some(at),
             _ => base.as_ref().map(|base| base.ts),
         };
-        let verdict = start.facts.from_origin(start.origin, start.restored);
-        let mut kinds = BTreeSet::new();
-        let changes = verdict.gaps().filter_map(|gap| gap.cause.change());
-        let unlogged: Vec<_> = changes.filter(|change| kinds.insert(change.kind)).collect();
+        let doubt = policy.snapshot_doubt.clone().map(Cause::DoubtfulSnapshot);
+        start.facts.gaps.extend(doubt.map(Gap::always));
+        start.facts.accepts_range_deletes = policy.accept_destroyed;
+        // The records of a volume are read under its new name, but the verdict covers only its old keys.
+        start.facts.has_r_keys =
+            volume.is_some() || archive.catalog().unlogged.iter().any(r_keys::is_loss);
         // All other keys of the target are ignored.
         let is_part = is_narrowed || !ranges.iter().any(ranges::is_everything);
         let window = Window {
@@ -239,29 +179,20 @@ is_extended.then(|| Warning::StaleCheckpoint("the newest checkpoint is missing, 
             origin: Origin {
                 timeline: timeline.clone(),
                 watch,
-                verdict,
-                warnings: warnings
-                    .into_iter()
-                    .flatten()
-                    .chain(unlogged.into_iter().map(Warning::Unlogged))
-                    .collect(),
-                accept_destroyed: policy.accept_destroyed,
-                is_snapshot_in_doubt: start.is_in_doubt,
-                long_term: long_term.map(Box::new),
+                facts: start.facts,
+                begin: start.origin,
+                snapshot: start.snapshot,
+                warnings: warnings.into_iter().flatten().collect(),
             },
-            facts: start.facts,
-            begin: start.origin,
-            accept_gaps: policy.accept_gaps,
+            source: source.clone(),
             is_extended,
             changes_only,
             whole_base: start.base,
             base,
             window,
-            requested: RequestedTime::of(when.point.as_ref()),
             volume,
-            fallback,
+            fallback: start.fallback,
             planned: None,
-            replacement: None,
         })
     }
 
@@ -277,16 +208,27 @@ is_extended.then(|| Warning::StaleCheckpoint("the newest checkpoint is missing, 
 
     /// Whether a long-term state is read, and nothing of the log.
     pub fn is_long_term(&self) -> bool {
-        self.origin.long_term.is_some()
+        self.origin.begin.is_long_term
     }
 
     /// What was chosen, without anything that could be read.
     pub(super) fn into_choice(self) -> Choice {
+        let mut warnings = self.origin.warnings(self.window.restored);
+        let verdict = self.verdict();
+        // No proof can end these.
+        let blind = verdict
+            .gaps()
+            .find(|gap| matches!(gap.cause, Cause::Unmonitored(_) | Cause::Unconfirmed));
+        warnings.extend(
+            blind.map(|gap| {
+                Warning::UnknownCompleteness(format!("because {}", doubts::describe(gap)))
+            }),
+        );
         Choice {
             is_long_term: self.is_long_term(),
             restored: self.window.restored,
             base: self.base,
-            warnings: self.origin.warnings,
+            warnings,
         }
     }
 
@@ -303,14 +245,14 @@ is_extended.then(|| Warning::StaleCheckpoint("the newest checkpoint is missing, 
         }
 
         // Both need to know of missing log files in advance.
-        if !self.accept_gaps && self.fallback.is_none() && self.planned.is_none() {
+        if !self.source.policy.accept_gaps && self.fallback.is_none() && self.planned.is_none() {
             let mut limits = self.origin.timeline.key_index;
             limits.max_bytes = max_bytes;
             let planning = JudgedPlan::by_keys(
                 self.archive(),
                 &self.window,
-                self.facts.clone(),
-                self.begin,
+                self.origin.facts.clone(),
+                self.origin.begin,
                 self.work_files(),
                 limits,
             );
@@ -327,23 +269,20 @@ is_extended.then(|| Warning::StaleCheckpoint("the newest checkpoint is missing, 
         }
     }
 
-    /// Reads the metadata of the log, and refuses gaps that the policy does not accept.
-    pub async fn check(mut self) -> Result<CheckedState, Failure> {
-        let (fallback, replacement) = (self.fallback.take(), self.replacement.take());
-        let checked = match (Box::pin(self.check_chosen()).await, fallback) {
-            (Err(refusal), Some(fallback)) => {
-                let checking = async { fallback.choose().await?.check_chosen().await };
-                Box::pin(checking).await.or(Err(refusal))
+    /// Reads the metadata of the log, and refuses gaps that the policy does not accept. Only that may show that another snapshot is needed.
+    pub async fn check(self) -> Result<CheckedState, Failure> {
+        let avoided = self
+            .fallback
+            .map(|at| self.source.with_begin(Begin::Preferred(at)));
+        let others = [avoided, self.source.as_long_term()];
+        let mut checked = Box::pin(self.check_chosen()).await;
+        for other in others.iter().flatten() {
+            if checked.is_err() {
+                let checking = async { Self::new(other).await?.check_chosen().await };
+                checked = Box::pin(checking).await.or(checked);
             }
-            (checked, _) => checked,
-        };
-        match (checked, replacement) {
-            (Err(refusal), Some(replacement)) => {
-                let checking = async { replacement.choose(refusal).await?.check_chosen().await };
-                Box::pin(checking).await
-            }
-            (checked, _) => checked,
         }
+        checked
     }
 
     async fn check_chosen(mut self) -> Result<CheckedState, Failure> {
@@ -358,13 +297,13 @@ is_extended.then(|| Warning::StaleCheckpoint("the newest checkpoint is missing, 
                 let (verdict, until) = (&log.completeness.findings, self.window.restored);
                 Box::pin(self.origin.timeline.record_gaps(verdict, until, &refusal)).await;
             }
-            if !self.accept_gaps {
+            if !self.source.policy.accept_gaps {
                 return Err(refusal);
             }
             let what = format!("{} ({})", missing.what, missing.place);
             self.origin.warnings.push(Warning::AcceptedGaps(what));
         }
-        self.origin.verdict = log.completeness.findings.clone();
+
         let doubt = log.completeness.why_unknown();
         self.origin
             .warnings
@@ -375,35 +314,28 @@ is_extended.then(|| Warning::StaleCheckpoint("the newest checkpoint is missing, 
     /// The state with slices that [`ChosenLog::check`] has found to be complete before, in the same objects, unless it had a `doubt`.
     pub fn with_cached_slices(mut self, slices: Plan, doubt: Option<String>) -> CheckedState {
         // The cached proof replaces what earlier checks have recorded.
-        self.facts.gaps.retain(|gap| {
-            gap.cause.change().is_some() || matches!(gap.cause, Cause::Unmonitored(_))
-        });
-        let times = (self.begin.at, self.window.restored);
-        self.facts
+        self.origin.facts.supersede_proofs(Ts::MAX);
+        self.origin.facts.supersede_damage();
+        let times = (self.origin.begin.at, self.window.restored);
+        self.origin
+            .facts
             .gaps
             .extend(doubt.is_some().then(|| Gap::new(times, Cause::Unsealed)));
-        self.origin.verdict = self.facts.from_origin(self.begin, self.window.restored);
+
         self.origin
             .warnings
             .extend(doubt.map(Warning::UnknownCompleteness));
         self.into_state(slices, None)
     }
 
-    async fn plan(&self, planned: Option<JudgedPlan>) -> Result<(Plan, LogState), Failure> {
+    async fn plan(&mut self, planned: Option<JudgedPlan>) -> Result<(Plan, LogState), Failure> {
         let archive = self.archive();
-        if self.is_long_term() {
-            let at = self.window.restored;
-            let mut plan = Plan::of_snapshot(archive.info.uri.clone(), at, archive.env());
-            plan.ranges.clone_from(&self.window.ranges);
-            let completeness = Completeness::of_state(archive, at, None);
-            return Ok((plan, self.log_state(completeness).await));
-        }
-
-        let judged = match planned {
+        let mut judged = match planned {
             Some(judged) => judged,
             None => {
-                let (facts, files) = (self.facts.clone(), self.work_files());
-                match JudgedPlan::new(archive, &self.window, facts, self.begin, files).await {
+                let (facts, files) = (self.origin.facts.clone(), self.work_files());
+                match JudgedPlan::new(archive, &self.window, facts, self.origin.begin, files).await
+                {
                     Err(PlanError::Damage(damage)) => {
                         return Err(Box::pin(self.refuse_damage(damage)).await);
                     }
@@ -411,25 +343,18 @@ is_extended.then(|| Warning::StaleCheckpoint("the newest checkpoint is missing, 
                 }
             }
         };
-        let completeness = Completeness::of(
-            archive,
-            judged.proof,
-            &self.facts,
-            self.begin,
-            judged.verdict,
-        )
-        .await?;
-        Ok((judged.plan, self.log_state(completeness).await))
-    }
-
-    async fn log_state(&self, completeness: Completeness) -> LogState {
-        LogState {
+        let origins = [self.origin.begin; 2];
+        let completeness =
+            Completeness::of(archive, judged.proof, &mut judged.facts, origins).await?;
+        self.origin.facts = judged.facts;
+        let log = LogState {
             changes_only: self.changes_only,
             raw_keys: raw_keys::kept(self.archive().storage()).await,
             completeness,
             whole_base: self.whole_base.clone(),
             timeline: self.origin.timeline.clone(),
-        }
+        };
+        Ok((judged.plan, log))
     }
 
     async fn refuse_damage(&self, damage: Damage) -> Failure {
@@ -453,7 +378,7 @@ is_extended.then(|| Warning::StaleCheckpoint("the newest checkpoint is missing, 
             env: archive.env().clone(),
             base: self.base,
             restored: self.window.restored,
-            requested: self.requested,
+            requested: RequestedTime::of(self.source.when.point.as_ref()),
             volume: self.volume,
             log,
         };

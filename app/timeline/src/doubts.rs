@@ -29,6 +29,8 @@ pub fn describe(gap: &Gap) -> String {
         cause @ (Cause::NoSnapshot
         | Cause::OutsideLog
         | Cause::Damaged(_)
+        | Cause::LostMeta(_)
+        | Cause::Ddl(_)
         | Cause::UncapturedInSnapshot) => cause.to_string(),
         cause if gap.after.is_zero() && gap.up_to == Ts::MAX => cause.to_string(),
         cause if gap.after.is_zero() => format!("{cause} up to {}", local(gap.up_to)),
@@ -62,6 +64,13 @@ pub fn remedy(gap: &Gap) -> Advice {
         Cause::Unmonitored(_) if gap.up_to == Ts::MAX => {
             "make the status address of each store reachable from `serve`, or set `unlogged-check-interval` to 0 to do without this check".into()
         }
+        Cause::LostMeta(_) => "copy the missing file of `v1/backupmeta` back, or specify a full backup that is later than this log file, and repeat the \
+             command. A restore needs an empty target again. If the store in its path was killed during that flush, nothing is missing".into(),
+        Cause::ImplausibleCheckpoint => format!("specify `--at {}` or an earlier time, or copy `v1/global_checkpoint/` back", gap.after).into(),
+        Cause::Unconfirmed => advice![
+            "find out why the log has missed changes. The audit of the next snapshot then confirms it, or ",
+            command!["verify live", Cluster, Archive]
+        ],
         _ => advice!["take a snapshot with ", NextCommand::snapshot_create()],
     }
 }

@@ -2,7 +2,6 @@
 //!
 //! ```text
 //! Timeline::at(time, keys, policy)
-//! ├─ states/choice.rs  finds the long-term state of a time that the log cannot restore
 //! ├─ begin.rs          resolves the time, and opens the snapshot that the verdict chooses
 //! ├─ chosen_log.rs     plans what is read of the log
 //! ├─ completeness/     finds what the plan lacks
@@ -49,6 +48,7 @@ pub mod summary;
 pub mod tidb;
 pub mod time_gate;
 pub mod truncation_point;
+mod trust;
 pub mod volumes_read;
 
 use std::path::PathBuf;
@@ -58,6 +58,7 @@ use parking_lot::Mutex;
 use pitr_archive::inventory::{Inventory, Query};
 use pitr_archive::open::ArchiveInfo;
 use pitr_archive::plan::KeyIndexLimits;
+use pitr_archive::snapshots::Snapshot;
 use pitr_archive::{Archive, Damage, Env};
 use pitr_failure::Failure;
 use pitr_format::Ts;
@@ -71,10 +72,11 @@ pub use pitr_archive::snapshots::head as snapshot_head;
 
 pub use self::begin::{checkpoint_or, latest, resolve};
 pub use self::checked_state::{CheckedState, Warning, Writing};
-use self::chosen_log::ChosenLog;
 pub use self::request::{
     Begin, KeySelection, LogSource, Policy, RequestedTime, VolumeRename, When,
 };
+pub use self::trust::Trust;
+pub use pitr_archive::verdict::Purpose;
 
 /// See the module. Clones share the damage that they find.
 #[derive(Clone)]
@@ -113,6 +115,16 @@ impl Timeline {
         Timeline::of(Box::pin(Archive::open(storage, env)).await?).await
     }
 
+    /// Opens the archive again, with the same settings.
+    pub async fn reopen(self) -> Result<Self, Failure> {
+        let now = Timeline::open(self.storage().clone(), self.archive.env().clone()).await?;
+        Ok(Timeline {
+            archive: now.archive,
+            damage: now.damage,
+            ..self
+        })
+    }
+
     /// See [`Archive::ignore_sorted_parts`].
     pub fn ignore_sorted_parts(&mut self) {
         self.archive.ignore_sorted_parts();
@@ -140,8 +152,15 @@ impl Timeline {
         keys: &KeySelection,
         policy: &Policy,
     ) -> Result<CheckedState, Failure> {
-        // Boxed, or every caller's future would hold this large one.
-        Box::pin(ChosenLog::of(self, when, keys, policy).await?.check()).await
+        Box::pin(self.source(when, keys, policy).open()).await
+    }
+
+    fn source(&self, when: &When, keys: &KeySelection, policy: &Policy) -> LogSource {
+        LogSource {
+            keys: keys.clone(),
+            policy: policy.clone(),
+            ..LogSource::at(self.clone(), when.clone())
+        }
     }
 
     /// What [`Timeline::at`] would begin with. Nothing is proven by this.
@@ -151,7 +170,11 @@ impl Timeline {
         keys: &KeySelection,
         policy: &Policy,
     ) -> Result<Choice, Failure> {
-        Ok(ChosenLog::of(self, when, keys, policy).await?.into_choice())
+        Ok(self
+            .source(when, keys, policy)
+            .choose()
+            .await?
+            .into_choice())
     }
 
     /// Loads the input of the verdict for all keys of the log. With a `time`, it answers only for that and for the latest one.
@@ -167,12 +190,10 @@ impl Timeline {
         query
     }
 
-    /// The snapshot in a folder of the archive.
-    pub async fn open_snapshot(&self, folder: &str) -> Result<Base, Failure> {
-        Ok(Base {
-            tables: self.tables.clone(),
-            ..base::open_in(&self.archive, folder).await?
-        })
+    /// Opens a snapshot of the archive for reading its files.
+    pub async fn open_snapshot(&self, snapshot: &Snapshot) -> Result<Base, Failure> {
+        let opened = Base::of_snapshot(self.storage(), snapshot, self.tables.clone()).await;
+        opened.map_err(|error| base::unreadable(error, self.storage(), snapshot))
     }
 
     /// The archive.
@@ -200,14 +221,34 @@ impl Timeline {
         self.damage.lock().clone()
     }
 
+    /// Records the result of checking the files of snapshots: in the index for long-term states, and in the catalog for others.
+    pub async fn record_check(
+        &self,
+        was_read: impl Fn(&str) -> bool,
+        states: &[Arc<states::State>],
+        found: &[Damage],
+        now: Ts,
+    ) -> Result<(), Failure> {
+        let is_of_state = |damage: &Damage| damage.object.starts_with(states::STATES_DIR);
+        let (of_states, others): (Vec<_>, Vec<_>) = found.iter().cloned().partition(is_of_state);
+        self.record_damage(was_read, others.iter().map(of_snapshot).collect())
+            .await;
+        if !self.is_read_only {
+            Box::pin(states::damage::record(
+                self.storage(),
+                states,
+                &of_states,
+                now,
+            ))
+            .await?;
+        }
+        Ok(())
+    }
+
     /// Records that a file of a snapshot is damaged.
     pub async fn record_snapshot_damage(&self, damage: &Damage) {
-        let found = DamagedObject {
-            object: damage.object.clone(),
-            what: damage.what.clone(),
-            log_until: Ts::ZERO,
-        };
-        self.record_damage(|_| false, vec![found]).await;
+        self.record_damage(|_| false, vec![of_snapshot(damage)])
+            .await;
     }
 
     /// Records that the objects for which `was_read` is true were read completely, and that of these only `found` are damaged.
@@ -232,5 +273,13 @@ impl Timeline {
             found.iter().for_each(|damage| catalog.put_damage(damage));
         };
         !self.is_read_only && catalog::record_if_writable(&self.archive, change).await
+    }
+}
+
+fn of_snapshot(damage: &Damage) -> DamagedObject {
+    DamagedObject {
+        object: damage.object.clone(),
+        what: damage.what.clone(),
+        log_until: Ts::ZERO,
     }
 }

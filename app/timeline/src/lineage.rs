@@ -2,13 +2,13 @@
 
 use pitr_archive::Archive;
 use pitr_archive::lineage::{History, Lineage, Witness, compare, evidence};
+use pitr_archive::snapshots::Snapshot;
 use pitr_archive::snapshots::head::Head;
 use pitr_authority::claim::terms;
 use pitr_authority::history;
 use pitr_cluster::tasks::Task;
 use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
-use pitr_format::catalog::digest;
 use pitr_format::claim::Claim;
 use pitr_format::place::is_same_place;
 use pitr_foundation::cluster::Cluster;
@@ -162,13 +162,12 @@ pub async fn check_snapshot(
 
 /// The time alone does not identify a snapshot: a clone can back up the same time, and its PD begins with the same timestamps.
 async fn is_in_catalog(base: &Base, folder: &str, log: &Archive) -> Result<bool, Failure> {
-    let entry = log.catalog().snapshot(folder);
-    let Some(recorded) = entry.and_then(|entry| entry.list_digest.as_ref()) else {
+    let recorded = Snapshot::of_catalog(log, base.ts, folder);
+    if recorded.list_digest.is_none() {
         return Ok(false);
-    };
-
+    }
     let list = catalog::read_optional(&base.storage, &list_path(&base.folder)).await?;
-    Ok(list.is_some_and(|list| digest(&list) == *recorded))
+    Ok(list.is_some_and(|list| recorded.decode_list(&list).is_ok()))
 }
 
 /// A snapshot that shares no flush with the log is compared as a running cluster is: by the addresses of its PD.

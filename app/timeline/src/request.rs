@@ -29,6 +29,11 @@ impl When {
         When::given(Some(Point::Tso(ts)))
     }
 
+    /// Returns the time, unless it depends on where the archive ends.
+    pub fn fixed(&self) -> Option<Ts> {
+        self.point.as_ref()?.resolve(self.now, None).ok()
+    }
+
     /// A relative one counts back from the clock of this machine.
     pub fn given(point: Option<Point>) -> Self {
         When {
@@ -124,6 +129,8 @@ pub enum Begin {
     Newest,
     /// The snapshot of this time in the archive, as long as it has all of its files; else [`Begin::Newest`].
     Preferred(Ts),
+    /// The long-term state of the requested time.
+    LongTerm,
     /// This snapshot.
     Given(Box<Base>),
     /// A backup of tables. Keys other than the rows that it covers are refused.
@@ -187,28 +194,48 @@ impl LogSource {
         }
     }
 
-    /// Calls [`Timeline::at`].
+    /// See [`Timeline::at`].
     pub async fn open(&self) -> Result<CheckedState, Failure> {
-        self.timeline.at(&self.when, &self.keys, &self.policy).await
+        Box::pin(self.choose().await?.check()).await
     }
 
     /// The first half of [`LogSource::open`], which reads no metadata of the log.
     pub async fn choose(&self) -> Result<ChosenLog, Failure> {
         // Every reader contains this future, and an unoptimized build has several copies of it on the stack.
-        Box::pin(ChosenLog::of(
-            &self.timeline,
-            &self.when,
-            &self.keys,
-            &self.policy,
-        ))
-        .await
+        Box::pin(ChosenLog::of(self)).await
+    }
+
+    /// The same request with another beginning.
+    pub fn with_begin(&self, begin: Begin) -> Self {
+        let mut source = self.clone();
+        source.policy.begin = begin;
+        source
+    }
+
+    /// The request for the long-term state of its time, if that may stand in for the log.
+    pub(super) fn as_long_term(&self) -> Option<Self> {
+        let archive = self.timeline.archive();
+        let at = self
+            .when
+            .fixed()
+            .filter(|at| *at >= archive.info.log_min())?;
+        let is_snapshot = archive.catalog().snapshots.iter().any(|it| it.at == at);
+        let is_free = match self.policy.begin {
+            // Workers and resumed restores name the state by its time. Proofs name a snapshot, for which nothing else may stand in.
+            Begin::Preferred(preferred) => preferred == at && !is_snapshot,
+            ref other => matches!(other, Begin::Newest),
+        };
+        is_free.then(|| self.with_begin(Begin::LongTerm))
     }
 
     /// Whether its time is that of a long-term state before the log. Fails for a time between such states. A time of the log takes no
     /// request.
     pub async fn is_before_log(&self) -> Result<bool, Failure> {
-        let finding = choice::before_log(&self.timeline, &self.when, &self.policy.begin);
-        Ok(Box::pin(finding).await?.is_some())
+        let is_free = matches!(self.policy.begin, Begin::Newest | Begin::Preferred(_));
+        Ok(is_free
+            && choice::before_log(&self.timeline, &self.when)
+                .await?
+                .is_some())
     }
 
     /// After `failed` could not be read: the same state from other objects, if its snapshot was damaged and the archive has another

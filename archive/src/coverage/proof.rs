@@ -19,7 +19,7 @@ pub enum Completeness {
 }
 
 /// What the metas of an archive cover.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct Coverage {
     /// Begin of the log, or where it was truncated; `None` if no object says it.
     pub start: Option<Ts>,
@@ -61,7 +61,7 @@ impl Coverage {
 }
 
 /// The result of [`examine`](super::examine).
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct Proof {
     /// Whether the archive has everything that its writers wrote.

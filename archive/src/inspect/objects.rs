@@ -5,72 +5,17 @@
 use jiff::civil::{Date, Time};
 use jiff::tz::TimeZone;
 use pitr_format::Ts;
-use pitr_format::object_name::{
-    BACKUP_LOCK, BACKUP_META, CHECKPOINT_DIR, CHECKPOINT_SUFFIX, LAST_PROOF, LAST_VERIFY_LIVE,
-    LAST_VERIFY_RESTORE, LOCK_PROBE, LOG_SUFFIX, META_DIR, META_SUFFIX, MIGRATION_DIR, MetaName,
-    RAW_KEYS, ROOT_DIR, START_PROBE, TRUNCATE_SAFEPOINT, TRUNCATE_SAFEPOINT_AS_DOCUMENTED,
-};
+use pitr_format::object_name::{CHECKPOINT_DIR, CHECKPOINT_SUFFIX, MetaName, ROOT_DIR};
 use pitr_storage::{ObjectInfo, SharedStorage, StorageError};
 
 use super::span::Span;
+use crate::layout;
+pub use crate::layout::Kind;
 
 /// Beginning of the names of the temporary objects of `speed-test`.
 pub const SPEED_TEST_PREFIX: &str = "tikv-pitr/speed-test-";
-/// Part of the path of log objects that hold TiDB's schema.
-const SCHEMA_PART: &str = "schema-meta";
 /// An hour of a ts' physical part.
 const HOUR_MS: u64 = 60 * 60 * 1000;
-
-/// Kind of an object.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[cfg_attr(feature = "json", derive(serde::Serialize, schemars::JsonSchema))]
-#[cfg_attr(feature = "json", serde(rename_all = "kebab-case"))]
-pub enum Kind {
-    /// The metadata of a flush.
-    Meta,
-    /// Records.
-    Log,
-    /// Records of TiDB's schema.
-    SchemaLog,
-    /// A global checkpoint.
-    Checkpoint,
-    /// `backupmeta`: whose log it is and where it begins.
-    BackupMeta,
-    /// `backup.lock`: the storage is taken.
-    Lock,
-    /// What the start of the task found in the ranges.
-    Start,
-    /// What the last check of the archive found.
-    LastProof,
-    /// Up to where the log was truncated.
-    TruncateSafepoint,
-    /// A migration of another tool.
-    Migration,
-    /// A temporary object of `speed-test`.
-    SpeedTest,
-    /// None of a log archive.
-    Other,
-}
-
-impl Kind {
-    /// The word in listings.
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Kind::Meta => "meta",
-            Kind::Log => "log",
-            Kind::SchemaLog => "schema-log",
-            Kind::Checkpoint => "checkpoint",
-            Kind::BackupMeta => "backup-meta",
-            Kind::Lock => "lock",
-            Kind::Start => "start",
-            Kind::LastProof => "last-proof",
-            Kind::TruncateSafepoint => "truncate-safepoint",
-            Kind::Migration => "migration",
-            Kind::SpeedTest => "speed-test",
-            Kind::Other => "other",
-        }
-    }
-}
 
 /// What a name says.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -108,7 +53,7 @@ pub async fn list(
 
 /// Reads a name.
 pub fn read_name(path: &str) -> Name {
-    let kind = kind(path);
+    let kind = layout::find(path).map_or(Kind::Other, |object| object.kind);
     let nothing = Name {
         kind,
         store: None,
@@ -125,34 +70,6 @@ pub fn read_name(path: &str) -> Name {
             Name { store, ..nothing }
         }
         _ => nothing,
-    }
-}
-
-fn kind(path: &str) -> Kind {
-    match path {
-        BACKUP_META => return Kind::BackupMeta,
-        BACKUP_LOCK | LOCK_PROBE => return Kind::Lock,
-        START_PROBE | RAW_KEYS => return Kind::Start,
-        LAST_PROOF | LAST_VERIFY_RESTORE | LAST_VERIFY_LIVE => return Kind::LastProof,
-        TRUNCATE_SAFEPOINT | TRUNCATE_SAFEPOINT_AS_DOCUMENTED => return Kind::TruncateSafepoint,
-        _ => {}
-    }
-    let is = |dir, suffix| path.starts_with(dir) && path.ends_with(suffix);
-    if is(META_DIR, META_SUFFIX) {
-        Kind::Meta
-    } else if is(CHECKPOINT_DIR, CHECKPOINT_SUFFIX) {
-        Kind::Checkpoint
-    } else if path.starts_with(MIGRATION_DIR) {
-        Kind::Migration
-    } else if is(ROOT_DIR, LOG_SUFFIX) {
-        match path.split('/').any(|part| part == SCHEMA_PART) {
-            true => Kind::SchemaLog,
-            false => Kind::Log,
-        }
-    } else if path.starts_with(SPEED_TEST_PREFIX) {
-        Kind::SpeedTest
-    } else {
-        Kind::Other
     }
 }
 

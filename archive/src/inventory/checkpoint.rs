@@ -1,11 +1,56 @@
-//! Detects that checkpoints are missing. The log would then seem to end earlier, with everything in order.
+//! Detects checkpoints that are missing or too late. The log would then seem to end at another time, with everything in order.
 
 use pitr_format::Ts;
-use pitr_format::object_name::MetaName;
+use pitr_format::object_name::{BACKUP_LOCK, Generation, MetaName};
 
 use crate::coverage::{self, ProofScope};
 use crate::open::names::flushed_since;
 use crate::open::{Archive, ArchiveError, ArchiveInfo};
+use crate::verdict::{Cause, Facts, Gap};
+
+/// TiDB writes every minute, and `serve` renews its claim as often.
+const MAX_SILENCE_MS: u64 = 10 * 60 * 1000;
+/// The oldest form of name has the resolved time of its flush, which lags by the flush interval and by long transactions.
+const MAX_NAME_LAG_MS: u64 = 45 * 60 * 1000;
+
+/// Adds what is wrong with the checkpoint to the facts.
+pub async fn examine(archive: &Archive, facts: &mut Facts) -> Result<(), ArchiveError> {
+    facts.lost_end = lost_end(archive).await?;
+    let unsupported = unsupported_times(archive).await?;
+    facts
+        .gaps
+        .extend(unsupported.map(|times| Gap::new(times, Cause::ImplausibleCheckpoint)));
+    Ok(())
+}
+
+/// Returns the end of TiKV's own log, if neither a claim, a seal nor a flush comes near its checkpoint. Other logs have chains.
+async fn unsupported_times(archive: &Archive) -> Result<Option<(Ts, Ts)>, ArchiveError> {
+    let (info, catalog) = (&archive.info, archive.catalog());
+    let claimed = match archive.claim() {
+        // The claim of a copy is not renewed.
+        Some(claim) if claim.by_stores && catalog.copy.is_none() => claim.checkpoint,
+        None if info.start_probe.is_none() => Ts::ZERO,
+        _ => return Ok(None),
+    };
+    let end = info.log_max.unwrap_or_default();
+    let recent = end.earlier(MAX_SILENCE_MS);
+    let mut reached = claimed.max(catalog.seals.until).max(info.log_min());
+    // An embedder writes no lock, and may have its own time scale.
+    if reached >= recent
+        || !flushed_since(archive.storage(), recent).await?.is_empty()
+        || archive.storage().head(BACKUP_LOCK).await?.is_none()
+    {
+        return Ok(None);
+    }
+    let flushes = flushed_since(archive.storage(), reached).await?;
+    if let Some(Ok(last)) = flushes.last().map(|path| MetaName::parse(path)) {
+        reached = reached.max(last.date().unwrap_or(end));
+        if last.generation < Generation::G2 && reached >= end.earlier(MAX_NAME_LAG_MS) {
+            return Ok(None);
+        }
+    }
+    Ok((reached < recent && info.migrations.is_empty()).then_some((reached, end)))
+}
 
 /// Returns a time that the log has reached although no checkpoint covers it. This takes no request if the checkpoint is in order.
 pub async fn lost_end(archive: &Archive) -> Result<Option<Ts>, ArchiveError> {

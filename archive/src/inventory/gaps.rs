@@ -3,17 +3,66 @@
 use std::path::Path;
 
 use pitr_format::catalog::{DamagedObject, MAX_DAMAGED_OBJECTS, UnloggedChange};
+use pitr_format::ingested::Ingested;
 use pitr_format::object_name::{BACKUP_LOCK, MetaName, oldest_change};
 use pitr_format::{EncodedRange, Ts, difference, ts};
 
 use super::last_check::{LastCheck, interval};
 use crate::coverage::{self, PastLog, Proof, ProofScope, Stretch};
 use crate::open::{Archive, ArchiveError};
+use crate::snapshots::Snapshot;
 use crate::snapshots::head::RawRange;
-use crate::verdict::{Cause, Facts, Gap};
+use crate::states::State;
+use crate::verdict::{Cause, Facts, Gap, Inherited, Origin};
 
 /// Returns the facts that opening the archive has already read: the bounds of the log, the unlogged changes and the findings.
 pub fn of_catalog(archive: &Archive, keys: Vec<EncodedRange>) -> Facts {
+    recorded_after(archive, keys, archive.catalog().truncated_to)
+}
+
+/// Returns the facts of a long-term state, without a request: what is stored with it, and what the catalog says of its time.
+#[doc(hidden)]
+pub fn of_state(archive: &Archive, state: &State) -> Facts {
+    let mut facts = Facts::of_log(state.at, Some(state.at), false);
+    facts
+        .snapshots
+        .push(Snapshot::of_state(state).origin(archive));
+    facts.inherited = inherited(archive, state)
+        .iter()
+        .map(Inherited::finding)
+        .collect();
+    facts
+}
+
+/// Stores in the entry of a state what the catalog says of its time, because that expires with the log.
+#[doc(hidden)]
+pub fn pass_on(archive: &Archive, state: &mut State) {
+    let found = inherited(archive, state);
+    state.inherit(found.into_iter().filter(Inherited::is_final));
+}
+
+fn inherited(archive: &Archive, state: &State) -> Vec<Inherited> {
+    // With the expired entries, because other versions and tools truncate the log without passing them on.
+    let mut log = recorded_after(archive, Vec::new(), Ts::ZERO);
+    let catalog = archive.catalog();
+    log.gaps.extend(catalog.gaps.iter().flat_map(of_import));
+    // A restore might now begin elsewhere, and so avoid an import that the state lacks, or cross one that it contains.
+    let began_with = Snapshot::of_state(state).began_with().unwrap_or_default();
+    let entry = catalog
+        .snapshots
+        .iter()
+        .find(|entry| entry.at == began_with);
+    let mut origin = entry.map_or(Origin::state(began_with), |entry| {
+        Snapshot::of_catalog(archive, entry.at, &entry.folder).origin(archive)
+    });
+    // The snapshot of the cluster behind it may have expired.
+    origin.based_on = origin.based_on.max(catalog.truncated_to.min(began_with));
+    let mut all = state.defects();
+    log.pass_on(origin, state.at, &mut all);
+    all
+}
+
+fn recorded_after(archive: &Archive, keys: Vec<EncodedRange>, after: Ts) -> Facts {
     let info = &archive.info;
     let mut facts = Facts::of_log(info.log_min(), info.log_max, info.proven_empty()).for_keys(keys);
     let catalog = archive.catalog();
@@ -23,10 +72,13 @@ pub fn of_catalog(archive: &Archive, keys: Vec<EncodedRange>) -> Facts {
     let is_named =
         |change: &UnloggedChange| named.iter().any(|gap| gap.cause.change() == Some(*change));
     let unnamed = catalog.unlogged.iter().filter(|change| !is_named(change));
-    facts.gaps.extend(unnamed.copied().map(Gap::of_change));
-    facts.gaps.extend(named);
-
-    facts.gaps.retain(|gap| gap.up_to > catalog.truncated_to);
+    let unconfirmed = (catalog.audit.unconfirmed_since())
+        .map(|since| Gap::new((since, Ts::MAX), Cause::Unconfirmed));
+    let all = unnamed.copied().map(Gap::of_change).chain(named.clone());
+    facts
+        .gaps
+        .extend(all.chain(unconfirmed).filter(|gap| gap.up_to > after));
+    facts.logged_ddl = catalog.logged_ddl.iter().copied().map(interval).collect();
     let missing = facts.gaps.iter().filter(|gap| gap.cause == Cause::Missing);
     facts.lost_history = missing.cloned().collect();
 
@@ -70,15 +122,17 @@ pub async fn of_records(archive: &Archive, keys: &[RawRange]) -> Result<Facts, A
     Ok(facts)
 }
 
+fn of_import(note: &Ingested) -> impl Iterator<Item = Gap> + use<> {
+    let times = (note.begin, note.end.unwrap_or(Ts::MAX));
+    let ranges = EncodedRange::of_user_keys(&note.ranges).into_iter();
+    ranges.map(move |keys| Gap {
+        keys,
+        ..Gap::new(times, Cause::Imported)
+    })
+}
+
 fn of_notes(notes: &PastLog) -> Vec<Gap> {
-    let imported = notes.ingested.iter().flat_map(|note| {
-        let times = (note.begin, note.end.unwrap_or(Ts::MAX));
-        let ranges = EncodedRange::of_user_keys(&note.ranges).into_iter();
-        ranges.map(move |keys| Gap {
-            keys,
-            ..Gap::new(times, Cause::Imported)
-        })
-    });
+    let imported = notes.ingested.iter().flat_map(of_import);
     let removed = notes
         .moved
         .iter()
@@ -87,7 +141,7 @@ fn of_notes(notes: &PastLog) -> Vec<Gap> {
     let unreadable = notes
         .damage
         .iter()
-        .map(|damage| Gap::new((Ts::ZERO, Ts::MAX), Cause::Damaged(damage.clone())));
+        .map(|damage| Gap::always(Cause::Damaged(damage.clone())));
     imported
         .chain(removed)
         .chain(unreadable)
@@ -112,15 +166,7 @@ pub fn add_recorded(facts: &mut Facts, missing: Vec<(Ts, Ts)>) {
 /// Replaces what earlier checks have recorded about the metadata by the result of a new proof, as far as that reaches.
 pub fn add_proof(facts: &mut Facts, proof: &Proof) {
     let found = &proof.objects;
-    facts.gaps.retain_mut(|gap| {
-        if matches!(gap.cause, Cause::Missing | Cause::Unsealed)
-            && !facts.lost_history.contains(gap)
-        {
-            gap.after = gap.after.max(found.until);
-            return gap.after < gap.up_to;
-        }
-        true
-    });
+    facts.supersede_proofs(found.until);
     let damage = found.damage.iter().zip(&found.damage_times);
     facts
         .gaps

@@ -10,7 +10,7 @@ use crate::damage::Damage;
 use crate::open::{Archive, ArchiveError};
 use crate::snapshots::head::RawRange;
 use crate::snapshots::{self, Snapshot, SnapshotState, folders};
-use crate::verdict::{Cause, Facts, Grade, Origin};
+use crate::verdict::{Facts, Grade, Origin};
 
 /// What to load.
 #[derive(Clone, Debug)]
@@ -79,13 +79,12 @@ impl Inventory {
         let likely = query
             .time
             .and_then(|time| Some([newest_until(time)?, newest_until(Ts::MAX)?]));
-        let (facts, lost_end, snapshots) = tokio::join!(
+        let (facts, snapshots) = tokio::join!(
             gaps::of_records(archive, &query.keys),
-            checkpoint::lost_end(archive),
             examine(archive, query, &check, listed, likely)
         );
         let mut facts = facts?;
-        facts.lost_end = lost_end?;
+        checkpoint::examine(archive, &mut facts).await?;
         facts.gaps.extend(gaps::of_damage(&query.damage, &check));
         facts.gaps.extend(gaps::of_seals(archive, &check));
         gaps::add_recorded(&mut facts, check.missing());
@@ -109,11 +108,10 @@ impl Inventory {
             facts.snapshots = origins(&snapshots);
         }
         facts.lost_snapshot = snapshots.iter().rev().find_map(|snapshot| {
-            let what = match &snapshot.state {
-                SnapshotState::InDoubt(what) | SnapshotState::Damaged(what) => what,
-                SnapshotState::Vanished => "the snapshot is missing",
-                SnapshotState::Usable | SnapshotState::Unsuited(_) => return None,
-            };
+            let is_missing = snapshot.state == SnapshotState::Vanished;
+            let what = snapshot
+                .damage()
+                .or(is_missing.then_some("the snapshot is missing"))?;
             Some((snapshot.at, Damage::new(&snapshot.folder, what)))
         });
         Ok(Inventory {
@@ -149,7 +147,7 @@ impl Inventory {
         let newest = candidates.clone().next();
         // The restore proves its log itself, and a recorded hole may be outdated or concern other keys.
         let mut facts = self.facts.clone();
-        facts.gaps.retain(|gap| gap.cause != Cause::Missing);
+        facts.supersede_proofs(Ts::MAX);
         let best = facts
             .at(time)
             .origin

@@ -9,7 +9,7 @@ use super::unproven::{plan_with_scope, readable};
 use crate::coverage::{self, ProofScope};
 use crate::inventory::gaps;
 use crate::open::Archive;
-use crate::verdict::{Cause, Facts, Grade, Origin, Verdict};
+use crate::verdict::{Facts, Grade, Origin, Verdict};
 
 /// A plan with the proof of exactly the metas that it has read.
 #[non_exhaustive]
@@ -20,6 +20,8 @@ pub struct JudgedPlan {
     pub proof: coverage::Proof,
     /// How far its result can be trusted.
     pub verdict: Verdict,
+    /// The input of the verdict, including the proof.
+    pub facts: Facts,
 }
 
 impl JudgedPlan {
@@ -83,14 +85,20 @@ impl JudgedPlan {
         files: WorkFiles<'_>,
     ) -> Result<Self, PlanError> {
         scope.has_no_notes = facts.has_no_notes;
-        let proof = gaps::prove(archive, &scope, files.proof_cache).await?;
-        // A restore checks every byte that it reads, and the objects may have been repaired.
-        facts.gaps.retain(|gap| gap.cause != Cause::Corrupt);
+        let mut proof = coverage::Proof::default();
+        if origin.is_long_term {
+            proof.objects.start = Some(origin.at);
+            proof.objects.until = origin.at;
+        } else {
+            proof = gaps::prove(archive, &scope, files.proof_cache).await?;
+        }
+        facts.supersede_damage();
         gaps::add_proof(&mut facts, &proof);
         Ok(JudgedPlan {
             verdict: facts.from_origin(origin, plan.restored),
             plan,
             proof,
+            facts,
         })
     }
 

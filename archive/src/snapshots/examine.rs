@@ -14,11 +14,12 @@ use pitr_storage::{ObjectVersion, StorageError};
 
 use super::folders::{self, is_referring, list_path};
 use super::head::{Head, RawRange, has_all};
-use super::list::{FileList, ListError, list_digest};
+use super::list::{FileList, ListError};
+use super::snapshot::{Derivation, Snapshot, SnapshotState};
 use crate::encryption::key_rings;
 use crate::fetch::FetchError;
 use crate::open::Archive;
-use crate::verdict::Origin;
+use crate::states::State;
 
 /// Why a snapshot of other ranges is [unsuited](SnapshotState::Unsuited).
 pub const FEWER_KEYS: &str = "the snapshot does not have all keys of the log";
@@ -33,90 +34,6 @@ const MAX_CACHED_SNAPSHOTS: usize = 1 << 16;
 /// `backupmeta` may have hundreds of megabytes, and a finished snapshot does not change.
 static EXAMINED: Mutex<BTreeMap<String, (u64, Snapshot)>> =
     parking_lot::const_mutex(BTreeMap::new());
-
-/// A finished snapshot in an archive.
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct Snapshot {
-    /// Its moment.
-    pub at: Ts,
-    /// Its folder.
-    pub folder: String,
-    /// Size of its files, wherever they lie.
-    pub bytes: u64,
-    /// Whether a restore of the log can begin with it.
-    pub state: SnapshotState,
-    /// Of what it was made, if `base make` made it.
-    pub derivation: Option<Derivation>,
-    /// Its head, which would show a derivation, is missing.
-    lacks_head: bool,
-}
-
-impl Snapshot {
-    /// Returns what the verdict needs to know about it.
-    pub fn origin(&self, archive: &Archive) -> Origin {
-        let catalog = archive.catalog();
-        let entry = catalog.snapshot(&self.folder);
-        let read_until = entry.map_or(Ts::ZERO, |entry| entry.read_until);
-        let mut origin = Origin::snapshot(self.at, read_until);
-
-        // Without its head, only the catalog shows that a snapshot has read the cluster.
-        let may_be_derived = self.lacks_head && read_until.is_zero();
-        let began_with = match &self.derivation {
-            Some(derivation) => Some(derivation.began_with),
-            None => may_be_derived.then_some(self.at),
-        };
-        if let Some(began_with) = began_with {
-            // A copy sets `read_until` of a derived snapshot whose predecessors the source had already deleted.
-            let is_first_of_source = |at| at == self.at && catalog.copy.is_some();
-            let mut earlier = catalog
-                .snapshots
-                .iter()
-                .filter(|entry| entry.at <= began_with || is_first_of_source(entry.at));
-            let start = archive
-                .info
-                .backup_meta
-                .as_ref()
-                .map_or(Ts::ZERO, |head| head.start_ts);
-            let of_cluster = earlier.rfind(|entry| !entry.read_until.is_zero());
-            origin.based_on = of_cluster.map_or(start, |entry| entry.at);
-        }
-
-        if let Some(derivation) = &self.derivation {
-            // Only logs that TiKV writes have seals, and they have every key.
-            let is_sealed = (catalog.seals.from..=catalog.seals.until).contains(&self.at);
-            origin.may_lack_r_keys = !derivation.proves_r_keys && !is_sealed;
-        }
-        origin
-    }
-}
-
-/// Whether a restore can begin with a snapshot.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum SnapshotState {
-    /// Every file is there in its size. Only `verify data` and a restore compare their bytes.
-    Usable,
-    /// Every file is there in its size, but one was found to be damaged: which one, and why. It may have been repaired since.
-    InDoubt(String),
-    /// An object is missing or damaged: which one, and why.
-    Damaged(String),
-    /// Only the catalog knows it: it was lost completely, or an older version removed it.
-    Vanished,
-    /// It is whole, but not of the log's cluster, or not of all its keys.
-    Unsuited(String),
-}
-
-/// How a snapshot was derived from the archive.
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct Derivation {
-    /// The snapshot with which it began; zero for the log alone.
-    pub began_with: Ts,
-    /// The older snapshots in whose folders some of its files are.
-    pub uses_files_of: BTreeSet<Ts>,
-    /// See [`Head::proves_r_keys`].
-    pub proves_r_keys: bool,
-}
 
 impl Derivation {
     fn of(folder: &str, meta: &SnapshotMeta, head: &Head) -> Option<Self> {
@@ -142,6 +59,28 @@ struct Criteria<'a> {
     ranges: &'a [RawRange],
     /// Files that are known to be damaged, with the reason.
     damage: BTreeMap<String, String>,
+}
+
+impl<'a> Criteria<'a> {
+    fn new(archive: &Archive, damage: &[DamagedObject], ranges: &'a [RawRange]) -> Self {
+        let damage = damage.iter().map(|it| (it.object.clone(), it.what.clone()));
+        Criteria {
+            cluster_id: archive.info.backup_meta.as_ref().map(|it| it.cluster_id),
+            ranges,
+            damage: damage.collect(),
+        }
+    }
+}
+
+/// Examines a long-term state like any other snapshot. `sizes` are those of the listed objects.
+pub async fn examine_state(
+    archive: &Archive,
+    state: &State,
+    sizes: &HashMap<&str, u64>,
+) -> Result<Snapshot, StorageError> {
+    let ranges = archive.info.logged_ranges().unwrap_or_default();
+    let criteria = Criteria::new(archive, &[], &ranges);
+    examine_one(archive, Snapshot::of_state(state), &criteria, sizes).await
 }
 
 /// The snapshots that an archive should have, by time, with their folders: those that are `listed` as finished, and those that were
@@ -174,18 +113,7 @@ pub async fn examine(
     listed: &[ObjectVersion],
     is_wanted: impl Fn(Ts) -> bool,
 ) -> Result<Vec<Snapshot>, StorageError> {
-    let criteria = &Criteria {
-        cluster_id: archive
-            .info
-            .backup_meta
-            .as_ref()
-            .map(|meta| meta.cluster_id),
-        ranges,
-        damage: damage
-            .iter()
-            .map(|damage| (damage.object.clone(), damage.what.clone()))
-            .collect(),
-    };
+    let criteria = &Criteria::new(archive, damage, ranges);
     let objects = listed.iter().map(|listed| &listed.object);
     let sizes: &HashMap<_, _> = &objects.map(|o| (o.path.as_str(), o.size)).collect();
     let mut wanted = expected(archive, listed);
@@ -197,7 +125,15 @@ pub async fn examine(
         let known = EXAMINED.lock().get(&place).cloned();
         let examined = match known.filter(|(of, _)| Some(*of) == digest) {
             Some((_, examined)) => examined,
-            None => examine_one(archive, at, folder, criteria, sizes).await?,
+            None => {
+                examine_one(
+                    archive,
+                    Snapshot::of_catalog(archive, at, &folder),
+                    criteria,
+                    sizes,
+                )
+                .await?
+            }
         };
         if let Some(digest) = digest {
             let mut cache = EXAMINED.lock();
@@ -229,7 +165,11 @@ fn digest_of(
     let mut digest = DefaultHasher::new();
     let key_id = archive.catalog().key_ring.as_ref().map(|ring| &ring.key_id);
     let head = archive.catalog().snapshot_head(folder);
-    (criteria, list_digest(archive, folder), key_id, head).hash(&mut digest);
+    let entry = archive
+        .catalog()
+        .snapshot(folder)
+        .map(|it| (&it.list_digest, it.read_until));
+    (criteria, entry, key_id, head).hash(&mut digest);
     // Files of one that refers to others may lie in any of the folders.
     let places = if is_referring(folder) { "" } else { folder };
     for listed in objects_of(places, listed) {
@@ -260,52 +200,46 @@ fn origin_of(path: &str, snapshot: Ts) -> String {
 
 async fn examine_one(
     archive: &Archive,
-    at: Ts,
-    folder: String,
+    mut snapshot: Snapshot,
     log: &Criteria<'_>,
     sizes: &HashMap<&str, u64>,
 ) -> Result<Snapshot, StorageError> {
-    let (mut bytes, mut derivation) = (0, None);
-    let mut lacks_head = false;
-    let state = match FileList::of_archive(archive, &folder).await {
+    let folder = &snapshot.folder;
+    let (list, is_long_term) = (list_path(folder), snapshot.long_term.is_some());
+    let state = match snapshot.read_list(archive.storage()).await {
         Err(ListError::Missing(_)) => {
             // A removal on purpose takes the head too.
             let has_head = sizes.contains_key(format!("{folder}{SNAPSHOT_HEAD}").as_str());
-            let is_lost = has_head && !sizes.contains_key(list_path(&folder).as_str());
-            if is_lost {
-                SnapshotState::Damaged(format!("{} is missing", list_path(&folder)))
+            if is_long_term || (has_head && !sizes.contains_key(list.as_str())) {
+                SnapshotState::Damaged(format!("{list} is missing"))
             } else {
                 SnapshotState::Vanished
             }
         }
         Err(ListError::Storage(error)) if !error.is_archived() => return Err(error),
-        Err(error) => SnapshotState::Damaged(format!("{}: {error}", list_path(&folder))),
+        // Old states are moved to an archive tier on purpose.
+        Err(ListError::Storage(_)) if is_long_term => SnapshotState::Usable,
+        Err(error) => SnapshotState::Damaged(format!("{list}: {error}")),
         Ok(FileList { meta, key_id }) => {
-            bytes = meta.files.iter().map(|file| file.size).sum();
+            snapshot.bytes = meta.files.iter().map(|file| file.size).sum();
             match key_id {
                 Some(key_id) if !has_key(archive, &key_id).await? => SnapshotState::Damaged(
                     format!("its key is lost: `{KEYS_DIR}` is missing, damaged or replaced"),
                 ),
                 _ => {
-                    let head = Head::of_archive(archive, &folder).await;
-                    lacks_head = matches!(head, Ok(None));
-                    derivation = head
-                        .iter()
-                        .flatten()
-                        .find_map(|head| Derivation::of(&folder, &meta, head));
-                    state_of(archive, &folder, &meta, head, log, sizes).await?
+                    let head = snapshot.read_head(archive.storage()).await;
+                    snapshot.lacks_head = matches!(head, Ok(None));
+                    let derivation = |head| Derivation::of(folder, &meta, head);
+                    snapshot.derivation = head.iter().flatten().find_map(derivation);
+                    state_of(archive, folder, &meta, head, log, sizes).await?
                 }
             }
         }
     };
-    Ok(Snapshot {
-        at,
-        folder,
-        bytes,
-        state,
-        derivation,
-        lacks_head,
-    })
+    if state != SnapshotState::Usable {
+        snapshot.state = state;
+    }
+    Ok(snapshot)
 }
 
 async fn state_of(

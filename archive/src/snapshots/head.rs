@@ -1,7 +1,7 @@
 //! [`SNAPSHOT_HEAD`]: the time and the keys of a snapshot, written before its files.
 
 use bytes::Bytes;
-use pitr_format::catalog::Catalog;
+use pitr_format::catalog::{Catalog, RecordedHead};
 use pitr_format::object_name::SNAPSHOT_HEAD;
 use pitr_format::{EncodedRange, Ts};
 use pitr_storage::{SharedStorage, StorageError, if_exists};
@@ -74,12 +74,20 @@ impl Head {
     /// Like [`Head::read`], but the catalog stands in for an object that is lost or damaged.
     pub async fn of_archive(archive: &Archive, folder: &str) -> Result<Option<Head>, FetchError> {
         let recorded = archive.catalog().snapshot_head(folder);
+        Head::read_recorded(archive.storage(), folder, recorded).await
+    }
+
+    pub(super) async fn read_recorded(
+        storage: &SharedStorage,
+        folder: &str,
+        recorded: Option<&RecordedHead>,
+    ) -> Result<Option<Head>, FetchError> {
         let known = recorded.and_then(|head| serde_json::from_str::<Head>(&head.text).ok());
         if known.is_some() && recorded.is_some_and(|head| !head.is_adopted) {
             return Ok(known);
         }
 
-        match Head::read(archive.storage(), folder).await {
+        match Head::read(storage, folder).await {
             Ok(None) | Err(FetchError::Damage(_)) if known.is_some() => Ok(known),
             read => read,
         }

@@ -7,6 +7,7 @@ use pitr_storage::{SharedStorage, StorageError, if_exists};
 
 use super::folders::{self, list_path};
 use crate::open::Archive;
+use crate::stored::StoredObject;
 
 /// Why a file list cannot be read.
 #[derive(Debug, thiserror::Error)]
@@ -37,15 +38,17 @@ impl FileList {
         FileList { meta, key_id }
     }
 
+    /// Returns the objects that the snapshot in `folder` needs, wherever they are.
+    pub fn objects(&self, folder: &str) -> Vec<StoredObject> {
+        let stored = |file| StoredObject::of_snapshot_file(folder, file);
+        self.meta.files.iter().map(stored).collect()
+    }
+
     /// Reads the list in a folder of an archive, and compares it with its digest in the catalog.
     pub async fn of_archive(archive: &Archive, folder: &str) -> Result<Self, ListError> {
-        Self::read_checked(
-            archive.storage(),
-            folder,
-            None,
-            list_digest(archive, folder),
-        )
-        .await
+        let entry = archive.catalog().snapshot(folder);
+        let digest = entry.and_then(|entry| entry.list_digest.as_deref());
+        Self::read_checked(archive.storage(), folder, None, digest).await
     }
 
     /// Reads a list without a catalog. `key` is needed if BR has encrypted it.
@@ -57,7 +60,7 @@ impl FileList {
         Self::read_checked(storage, folder, key, None).await
     }
 
-    async fn read_checked(
+    pub(super) async fn read_checked(
         storage: &SharedStorage,
         folder: &str,
         key: Option<&DataKey>,
@@ -67,20 +70,25 @@ impl FileList {
         let Some(bytes) = if_exists(storage.get(&path).await)? else {
             return Err(ListError::Missing(path[folder.len()..].to_owned()));
         };
-        if digest.is_some_and(|digest| digest != catalog::digest(&bytes)) {
-            let what = "the file list has changed: its SHA-256 does not match the catalog";
+        Self::decode(folder, &bytes, key, digest)
+    }
+
+    pub(super) fn decode(
+        folder: &str,
+        bytes: &[u8],
+        key: Option<&DataKey>,
+        digest: Option<&str>,
+    ) -> Result<Self, ListError> {
+        if digest.is_some_and(|digest| digest != catalog::digest(bytes)) {
+            let what = "the file list has changed: its SHA-256 does not match the recorded one";
             return Err(ListError::Invalid(what.to_owned()));
         }
-        let key_id = folders::key_id(folder, &bytes);
+        let key_id = folders::key_id(folder, bytes);
         let decoded = match (key, &key_id) {
-            (Some(key), None) => snapshot_meta::decode_encrypted(&bytes, key),
-            _ => folders::decode(folder, &bytes),
+            (Some(key), None) => snapshot_meta::decode_encrypted(bytes, key),
+            _ => folders::decode(folder, bytes),
         };
         let meta = decoded.map_err(|error| ListError::Invalid(error.to_string()))?;
         Ok(FileList { meta, key_id })
     }
-}
-
-pub(super) fn list_digest<'a>(archive: &'a Archive, folder: &str) -> Option<&'a str> {
-    archive.catalog().snapshot(folder)?.list_digest.as_deref()
 }

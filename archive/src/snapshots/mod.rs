@@ -4,6 +4,8 @@ mod examine;
 pub mod folders;
 pub mod head;
 mod list;
+mod snapshot;
 
-pub use examine::{Derivation, FEWER_KEYS, Snapshot, SnapshotState, examine, expected};
+pub use examine::{FEWER_KEYS, examine, examine_state, expected};
 pub use list::{FileList, ListError};
+pub use snapshot::{Derivation, Snapshot, SnapshotState};

@@ -3,9 +3,11 @@
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
+use pitr_format::catalog::UnloggedKind;
 use pitr_format::{EncodedRange, Ts, r_keys};
 
 use super::gap::{Cause, Gap, Grade, Origin};
+use super::purpose::Purpose;
 use crate::damage::Damage;
 
 /// Everything that decides what an archive can restore.
@@ -32,6 +34,15 @@ pub struct Facts {
     pub(crate) lost_history: Vec<Gap>,
     /// The keys to which all answers refer; all keys if empty.
     pub keys: Vec<EncodedRange>,
+    /// Intervals in which all DDL jobs of TiDB were found to be entirely in the log.
+    pub logged_ddl: Vec<(Ts, Ts)>,
+    /// Whether the reader has evidence of keys that begin with `r`. Most clusters have none, so their omission is otherwise only unproven.
+    pub has_r_keys: bool,
+    /// Whether the user wants the keys of deleted ranges back.
+    pub accepts_range_deletes: bool,
+    /// If these are the facts of a long-term state: what it has inherited.
+    pub(crate) inherited: Vec<(Grade, Gap)>,
+    pub(super) purpose: Purpose,
 }
 
 /// The answer for one point in time.
@@ -102,6 +113,29 @@ impl Facts {
         Facts { keys, ..self }
     }
 
+    /// Restricts all answers to the gaps that concern a purpose.
+    pub fn for_purpose(self, purpose: Purpose) -> Self {
+        Facts { purpose, ..self }
+    }
+
+    /// Drops what earlier checks have recorded about the metadata, as far as a new proof reaches.
+    pub fn supersede_proofs(&mut self, until: Ts) {
+        self.gaps.retain_mut(|gap| {
+            if matches!(gap.cause, Cause::Missing | Cause::Unsealed)
+                && !self.lost_history.contains(gap)
+            {
+                gap.after = gap.after.max(until);
+                return gap.after < gap.up_to;
+            }
+            true
+        });
+    }
+
+    /// Drops the recorded damage of records, for a reader that checks every byte itself. The objects may have been repaired.
+    pub fn supersede_damage(&mut self) {
+        self.gaps.retain(|gap| gap.cause != Cause::Corrupt);
+    }
+
     /// Returns whether a range contains any of the [keys](Facts::keys).
     pub fn concerns(&self, range: &EncodedRange) -> bool {
         self.keys.is_empty() || self.keys.iter().any(|keys| keys.intersect(range).is_some())
@@ -128,17 +162,11 @@ impl Facts {
             .map(|(grade, gap)| (grade, gap.clone()))
             .collect();
         if origin.may_lack_r_keys && self.concerns(&r_keys::range()) {
-            let gap = Gap::new(
-                (origin.at, time.max(origin.at.next())),
-                Cause::UncapturedInSnapshot,
-            );
-            findings.push((
-                Grade::Unproven,
-                Gap {
-                    keys: r_keys::range(),
-                    ..gap
-                },
-            ));
+            let times = (origin.at, time.max(origin.at.next()));
+            let mut gap = Gap::new(times, Cause::UncapturedInSnapshot);
+            gap.keys = r_keys::range();
+            let grade = self.weigh(Grade::Unproven, &gap, &origin, time);
+            findings.extend((grade > Grade::Exact).then_some((grade, gap)));
         }
         Verdict::new(Some(origin), findings)
     }
@@ -190,6 +218,7 @@ impl Facts {
         let gaps = self.gaps.iter().flat_map(Gap::boundaries);
         let boundaries: BTreeSet<_> = origins
             .chain(gaps)
+            .chain(self.logged_ddl.iter().map(|(_, up_to)| up_to.next()))
             .chain(self.log_end.map(Ts::next))
             .collect();
         let mut periods: Vec<Period> = Vec::new();
@@ -212,9 +241,9 @@ impl Facts {
     /// Returns the grade of the [present](Facts::present) if it is inexact or refused, and a new snapshot of the cluster would fix that.
     pub fn needs_snapshot(&self) -> Option<Grade> {
         let present = self.present();
-        let would_help = present
-            .gaps()
-            .all(|gap| gap.up_to != Ts::MAX || gap.cause == Cause::NoSnapshot);
+        let would_help = present.gaps().all(|gap| {
+            gap.up_to != Ts::MAX || gap.cause == Cause::NoSnapshot || gap.cause.is_lack_of_proof()
+        });
         (present.grade >= Grade::Inexact && would_help).then_some(present.grade)
     }
 
@@ -256,8 +285,9 @@ impl Facts {
             let is_no_worse = |new: &Origin| {
                 self.gaps.iter().all(|gap| {
                     let mut times = gap.boundaries().into_iter().chain([first, first.next()]);
-                    times
-                        .all(|time| time < first || gap.effect(new, time) <= gap.effect(&old, time))
+                    let effect =
+                        |origin, time| self.weigh(gap.effect(origin, time), gap, origin, time);
+                    times.all(|time| time < first || effect(new, time) <= effect(&old, time))
                 })
             };
             let is_in_log = Some(old.at) <= self.log_end;
@@ -315,6 +345,25 @@ impl Facts {
             .gaps
             .iter()
             .map(move |gap| (gap.effect(&origin, time), gap));
-        all.filter(|(grade, gap)| *grade > Grade::Exact && self.concerns(&gap.keys))
+        all.chain(self.inherited.iter().map(|(grade, gap)| (*grade, gap)))
+            .map(move |(grade, gap)| (self.weigh(grade, gap, &origin, time), gap))
+            .filter(|(grade, gap)| *grade > Grade::Exact && self.concerns(&gap.keys))
+    }
+
+    /// Applies the evidence and the purpose to the [effect](Gap::effect) of a gap.
+    fn weigh(&self, grade: Grade, gap: &Gap, origin: &Origin, time: Ts) -> Grade {
+        let was_examined = |(after, up_to): &(Ts, Ts)| {
+            *after <= gap.after.max(origin.at) && gap.up_to.min(time) <= *up_to
+        };
+        let grade = match gap.cause.change().map(|change| change.kind) {
+            _ if grade == Grade::Exact => grade,
+            Some(UnloggedKind::SchemaChange) if self.logged_ddl.iter().any(was_examined) => {
+                Grade::Exact
+            }
+            Some(UnloggedKind::RangeDelete) if self.accepts_range_deletes => Grade::Unproven,
+            _ if self.has_r_keys && gap.cause.is_uncaptured() => Grade::Inexact,
+            _ => grade,
+        };
+        self.purpose.effect(grade, gap, origin, time)
     }
 }

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use pitr_format::catalog::UnloggedChange;
+use pitr_format::catalog::{UnloggedChange, UnloggedKind};
 use pitr_format::finding::{Finding, FindingKind};
 use pitr_format::object_name::{CHECKPOINT_DIR, META_DIR};
 use pitr_format::{EncodedRange, Ts, difference, r_keys};
@@ -29,7 +29,7 @@ pub enum Grade {
 
 /// Why a restore is not exact.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
+#[cfg_attr(not(feature = "exhaustive-causes"), non_exhaustive)]
 pub enum Cause {
     /// No meta covers the changes.
     Missing,
@@ -59,6 +59,16 @@ pub enum Cause {
     OutsideLog,
     /// The log is known to extend further than any of its checkpoints.
     NoCheckpoint,
+    /// The checkpoint, which has no checksum, is much later than the last flush.
+    ImplausibleCheckpoint,
+    /// The cluster has not confirmed the log since several audits found differences.
+    Unconfirmed,
+    /// No meta refers to this log file, and nothing proves its time.
+    LostMeta(String),
+    /// A DDL job of TiDB was running, or has written data that the log lacks.
+    Ddl(String),
+    /// The snapshot may have other data than the cluster had, for this reason.
+    DoubtfulSnapshot(String),
 }
 
 impl Cause {
@@ -69,12 +79,21 @@ impl Cause {
 
     /// Returns whether the log may be complete, but has no proof.
     pub fn is_lack_of_proof(&self) -> bool {
-        self.is_uncaptured() || matches!(self, Cause::Unsealed | Cause::Unmonitored(_))
+        self.is_uncaptured()
+            || matches!(
+                self,
+                Cause::Unsealed | Cause::Unmonitored(_) | Cause::Unconfirmed
+            )
     }
 
     /// Returns whether changes to keys that begin with `r` may be missing.
     pub fn is_uncaptured(&self) -> bool {
         matches!(self, Cause::Uncaptured | Cause::UncapturedInSnapshot)
+    }
+
+    /// Returns whether it is a change of this kind that has bypassed the log.
+    pub fn is_unlogged(&self, kind: UnloggedKind) -> bool {
+        matches!(self, Cause::Unlogged(change) if change.kind == kind)
     }
 
     /// Returns the catalog entry of a change whose keys are not known.
@@ -90,7 +109,10 @@ impl fmt::Display for Cause {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Cause::Damaged(damage) => return write!(f, "{}: {}", damage.object, damage.what),
-            Cause::Unmonitored(reason) => reason,
+            Cause::LostMeta(log) => return write!(f, "a meta is probably lost: no meta refers to the log file {log}"),
+            Cause::Unmonitored(reason) | Cause::Ddl(reason) | Cause::DoubtfulSnapshot(reason) => reason,
+            Cause::ImplausibleCheckpoint => "the checkpoint is probably damaged: no store has flushed the log",
+            Cause::Unconfirmed => "audits keep finding changes that the log lacks, and none has confirmed the log",
             Cause::Missing => "changes are missing from the archive",
             Cause::Corrupt => "a restore or `verify data` found damaged records in the log",
             Cause::Removed => "changes were removed from the log, or were not copied",
@@ -121,6 +143,8 @@ pub struct Origin {
     pub read_until: Ts,
     /// See [`Cause::UncapturedInSnapshot`].
     pub may_lack_r_keys: bool,
+    /// Whether it is a long-term state, which no log continues.
+    pub is_long_term: bool,
 }
 
 impl Origin {
@@ -132,6 +156,7 @@ impl Origin {
             based_on: at,
             read_until: Ts::ZERO,
             may_lack_r_keys: false,
+            is_long_term: false,
         }
     }
 
@@ -169,6 +194,11 @@ impl Gap {
         }
     }
 
+    /// A gap in all keys, at all times.
+    pub fn always(cause: Cause) -> Self {
+        Gap::new((Ts::ZERO, Ts::MAX), cause)
+    }
+
     /// The gap that a catalog entry describes.
     pub fn of_change(change: UnloggedChange) -> Self {
         if r_keys::is_loss(&change) {
@@ -200,7 +230,8 @@ impl Gap {
         }
     }
 
-    /// Returns the effect on a restore of its keys from `origin` to `time`. A later time never has a better result.
+    /// Returns the effect on a restore of its keys from `origin` to `time`. A later time never has a better result, except
+    /// that [`Cause::Ddl`] concerns only the time that was examined.
     pub fn effect(&self, origin: &Origin, time: Ts) -> Grade {
         let has_begun = self.after < time;
         let has_ended = self.up_to <= time;
@@ -208,6 +239,9 @@ impl Gap {
         let overlaps_read = self.after < origin.read_until;
         let began_during_read = overlaps_read && origin.at <= self.after;
         match self.cause {
+            Cause::DoubtfulSnapshot(_) => Grade::Inexact,
+            Cause::Ddl(_) if time == self.up_to => Grade::Inexact,
+            Cause::Ddl(_) => Grade::Exact,
             // A derived snapshot inherits what the log lacked.
             Cause::Diverged(_) if self.up_to <= origin.based_on || !has_begun => Grade::Exact,
             Cause::Diverged(_) if has_ended => Grade::Inexact,
@@ -223,24 +257,38 @@ impl Gap {
             // An import can run for days, during which snapshots are all there is.
             Cause::Imported if overlaps_read && self.up_to == Ts::MAX => Grade::Unproven,
             Cause::Imported if overlaps_read => Grade::Refused,
+            // A snapshot may have been derived before these were recorded.
+            Cause::Unmonitored(_) | Cause::Unconfirmed if has_begun && origin.based_on < time => {
+                Grade::Unproven
+            }
             _ if !is_replayed => Grade::Exact,
+            Cause::LostMeta(_) => Grade::Inexact,
             _ if self.cause.is_lack_of_proof() => Grade::Unproven,
             _ => Grade::Refused,
         }
+    }
+
+    /// Returns whether it is an ingest that the stores have counted during one of these DDL jobs.
+    pub fn is_ingest_of(&self, jobs: &[(Ts, Ts)]) -> bool {
+        let overlaps = |(start, end): &(Ts, Ts)| *start <= self.up_to && self.after <= *end;
+        self.cause.is_unlogged(UnloggedKind::Ingest) && jobs.iter().any(overlaps)
     }
 
     /// Released error types have no variant for a gap.
     pub(crate) fn to_damage(&self) -> Damage {
         match &self.cause {
             Cause::Damaged(damage) => damage.clone(),
-            Cause::NoCheckpoint => Damage::new(CHECKPOINT_DIR, self),
+            Cause::NoCheckpoint | Cause::ImplausibleCheckpoint => Damage::new(CHECKPOINT_DIR, self),
             _ => Damage::new(META_DIR, self),
         }
     }
 
     /// Returns the times at which its [effect](Gap::effect) can change, apart from the one after the origin.
     pub(super) fn boundaries(&self) -> [Ts; 2] {
-        [self.after.next(), self.up_to]
+        match self.cause {
+            Cause::Ddl(_) => [self.up_to, self.up_to.next()],
+            _ => [self.after.next(), self.up_to],
+        }
     }
 }
 

@@ -4,8 +4,8 @@ use crate::coverage::ProofScope;
 use crate::damage::Damage;
 use crate::inventory::{Inventory, Query, gaps};
 use crate::open::{Archive, ArchiveError};
-use crate::snapshots::{Snapshot, SnapshotState};
-use crate::verdict::{Cause, Grade, Origin};
+use crate::snapshots::Snapshot;
+use crate::verdict::{Grade, Origin};
 
 /// Returns what makes a restore to the end of the log fail, and warnings about other times or inexact results.
 pub(super) async fn find_gaps(
@@ -24,8 +24,7 @@ pub(super) async fn find_gaps(
     let (Some(end), Some(_)) = (facts.log_end, &archive.info.backup_meta) else {
         return Ok(Default::default());
     };
-    // The caller has just read every byte.
-    facts.gaps.retain(|gap| gap.cause != Cause::Corrupt);
+    facts.supersede_damage();
     gaps::add_proof(
         &mut facts,
         &gaps::prove(archive, &ProofScope::up_to(end), None).await?,
@@ -50,8 +49,5 @@ pub(super) async fn find_gaps(
 }
 
 fn damage_of(snapshot: &Snapshot) -> Option<Damage> {
-    let (SnapshotState::InDoubt(what) | SnapshotState::Damaged(what)) = &snapshot.state else {
-        return None;
-    };
-    Some(Damage::new(snapshot.folder.clone(), what))
+    Some(Damage::new(&snapshot.folder, snapshot.damage()?))
 }

@@ -16,9 +16,42 @@ pub struct AuditState {
     /// The newest snapshot that was compared, or that cannot be.
     #[serde(with = "TsNumber")]
     pub examined: Ts,
-    /// The newest snapshot that equals the previous one plus the log; zero if there is none.
+    /// The newest time at which the cluster has confirmed the log; zero if it never has.
     #[serde(with = "TsNumber")]
     pub confirmed: Ts,
+    /// The newest snapshot that differs from the log.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub differed: Option<u64>,
+    /// The newest one that was at least the second to differ since the log was confirmed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub differed_again: Option<u64>,
+}
+
+impl AuditState {
+    /// Returns the time after which the log is unproven, because its writer keeps losing changes.
+    pub fn unconfirmed_since(&self) -> Option<Ts> {
+        let repeated = self.differed_again.map(Ts::new);
+        repeated.filter(|at| *at > self.confirmed)
+    }
+
+    /// Adds the results of another archive of the same history, whose findings were adopted. All members only rise.
+    pub fn merge(&mut self, other: &AuditState) {
+        self.examined = self.examined.max(other.examined);
+        self.confirmed = self.confirmed.max(other.confirmed);
+        self.differed = self.differed.max(other.differed);
+        self.differed_again = self.differed_again.max(other.differed_again);
+    }
+}
+
+/// What the index of the long-term states should contain. Without this, the loss of their folder would look as if there were none.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KnownStates {
+    /// The TSOs of the states.
+    pub times: std::collections::BTreeSet<u64>,
+    /// The weeks, months and years of the policy.
+    pub counts: [u32; 3],
+    /// Its time zone.
+    pub timezone: String,
 }
 
 impl Catalog {
@@ -65,6 +98,16 @@ impl Catalog {
         }
     }
 
+    /// Adds to [`Catalog::logged_ddl`], and drops the intervals that concern no recorded change.
+    pub fn put_logged_ddl(&mut self, intervals: &[(u64, u64)]) {
+        let mut all = crate::ts::joined(self.logged_ddl.iter().chain(intervals).copied());
+        all.retain(|(after, up_to)| {
+            (self.unlogged.iter())
+                .any(|change| *after < change.to.get() && change.from.get() <= *up_to)
+        });
+        self.logged_ddl = all;
+    }
+
     /// Removes the findings for which `is_retained` is false.
     pub fn retain_findings(&mut self, is_retained: impl FnMut(&Finding) -> bool) {
         self.findings.retain(is_retained);
@@ -86,6 +129,8 @@ impl Catalog {
     pub fn adopt_additions(&mut self, other: &Catalog) {
         self.findings.clone_from(&other.findings);
         self.audit = other.audit;
+        self.long_term.clone_from(&other.long_term);
+        self.logged_ddl.clone_from(&other.logged_ddl);
         self.unknown = other.unknown.clone();
         self.lacks_additions = false;
     }

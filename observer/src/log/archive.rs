@@ -116,7 +116,7 @@ async fn find_gap(archive: &Archive) -> Result<Option<Gap>, ArchiveError> {
     };
     let proof = coverage::examine(archive, &ProofScope::up_to(end), None).await?;
     gaps::add_proof(&mut facts, &proof);
-    let verdict = facts.at(end);
+    let verdict = facts.judge(end);
     Ok(verdict
         .gaps()
         .next()

@@ -43,6 +43,9 @@ pub(super) struct CompletenessReport {
     /// Snapshots in the archive that no restore can begin with.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     damaged_snapshots: Vec<DamagedSnapshot>,
+    /// Long-term states that are missing or damaged.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    damaged_states: Vec<String>,
     /// The snapshots that `base make` made, and of what, oldest first.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     made_snapshots: Vec<Derivation>,
@@ -101,6 +104,7 @@ impl CompletenessReport {
             logs_without_meta: log.logs_without_meta.clone(),
             warnings: warnings(assessment),
             damaged_snapshots: assessment.archive.damaged_snapshots.clone(),
+            damaged_states: assessment.damaged_states.clone(),
             made_snapshots: snapshots.filter_map(Derivation::of).collect(),
             restorable: Some(assessment.archive.window().restorable()),
         }
@@ -164,7 +168,7 @@ pub(super) fn text(assessment: &Assessment) -> String {
             lines.push(format!("unproven: {interval}"));
         }
     }
-    for what in &report.damaged {
+    for what in report.damaged.iter().chain(&report.damaged_states) {
         lines.push(format!("damaged:  {what}"));
     }
     for DamagedSnapshot { at, what } in &report.damaged_snapshots {

@@ -223,6 +223,23 @@ mod tests {
         same_in_docs("", "errors.md", BTreeMap::from([page]));
     }
 
+    #[test]
+    fn the_layout_in_docs_is_that_of_the_table() {
+        let mut page = String::from(
+            "# Objects of an archive\n\n<!-- Generated from archive/src/layout.rs. -->\n\n\
+             `archive ls` shows these names. The first matching row applies, and `*` stands for any text. The last columns say whether \
+             `archive copy` and `archive repair` transfer an object. \"Own\" means that the destination writes its own, and \"Partly\" that it gets those which it needs.\n\n\
+             | Path | Name | Content | Copied | Repaired |\n|---|---|---|---|---|\n",
+        );
+        for row in pitr_archive::layout::OBJECTS {
+            page += &format!(
+                "| `{}` | {} | {} | {:?} | {:?} |\n",
+                row.pattern, row.name, row.content, row.copied, row.repaired
+            );
+        }
+        same_in_docs("", "layout.md", [("layout.md".to_owned(), page)].into());
+    }
+
     /// Appends the section of a command, and those of its subcommands.
     fn describe(command: &clap::Command, page: &mut String) {
         let is_listed = |sub: &&clap::Command| !sub.is_hide_set() && sub.get_name() != "help";

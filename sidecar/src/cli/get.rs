@@ -69,7 +69,7 @@ pub async fn run(args: Args) -> Outcome {
     let at = data.plan().restored;
     let found = data.while_read(data.get(&key, at)).await?;
     bar.finish_and_clear();
-    output::warn_of(data.plan().warnings());
+    output::warn_of(&data.plan().warnings());
     let version = match found {
         Some(found) if found.value.is_some() => Version::from(found),
         _ => {

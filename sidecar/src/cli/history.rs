@@ -60,7 +60,7 @@ pub async fn run(args: Args) -> Outcome {
         .await?;
     let uri = source.timeline.info().uri.clone();
     let mut history = past::history::History::open(source, &key, args.past.options()).await?;
-    output::warn_of(history.warnings());
+    output::warn_of(&history.warnings());
     if history.is_long_term() {
         output::say(
             "warning: this is a long-term state, so only the version that the key had at its time is known",

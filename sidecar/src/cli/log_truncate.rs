@@ -1,15 +1,19 @@
 //! `log truncate`: removes what of an archive no kept moment needs. Needs the storage alone.
 
+use pitr_archive::Archive;
+use pitr_daemon::config::Config;
 use pitr_daemon::storage;
-use pitr_failure::Exit;
+use pitr_failure::{Exit, Failure};
 use pitr_foundation::time;
 use pitr_foundation::time::local_now;
 use pitr_operations::retention::long_term::{LongTermPlan, StateAction};
 use pitr_operations::retention::{Keep, Retention, RetentionReport};
-use pitr_timeline::checkpoint_or;
-use pitr_timeline::states::PolicyChange;
+use pitr_timeline::states::{PolicyChange, store};
+use pitr_timeline::{Timeline, catalog, checkpoint_or};
+use std::path::PathBuf;
 
 use super::args::{OutputArgs, StorageArgs, or_name_at, retention_point};
+use super::config::bad;
 use super::keep_args::KeepArgs;
 use super::key_args::KeyArgs;
 use super::verify_restore::RoomArgs;
@@ -24,7 +28,7 @@ Examples:
 
 Points in time protected by `keep` are retained. `serve` truncates automatically if it has
 `--retention`. The archive stores the policy for long-term states, and later truncations follow it
-without the flags. Without `--until` or `--keep-daily`, the log is not truncated.";
+without the flags. With both `--until` and `--keep-daily`, both hold. Without `--until` or `--keep-daily`, the log is not truncated.";
 
 /// Arguments of `log truncate`.
 #[derive(Debug, clap::Args)]
@@ -55,6 +59,36 @@ pub struct Args {
     room: RoomArgs,
     #[command(flatten)]
     output: OutputArgs,
+    #[arg(from_global)]
+    config: Option<PathBuf>,
+}
+
+impl Args {
+    /// Returns the file of `--config`, unless it describes another archive.
+    async fn config_of(&self, timeline: &Timeline) -> Result<Option<Config>, Failure> {
+        let Some(file) = &self.config else {
+            return Ok(None);
+        };
+        let config = Config::load(file).map_err(|error| bad(file, &error))?;
+        let Some(url) = &config.storage.url else {
+            return Ok(Some(config));
+        };
+        // One archive can have several URLs.
+        let log_of = |archive: &Archive| {
+            archive
+                .info
+                .backup_meta
+                .as_ref()
+                .map(|it| (it.cluster_id, it.start_ts))
+        };
+        let effect = "nothing was removed, because the `keep-*` settings of the file may concern this archive";
+        let named = async { catalog::open(&url.open_existing()?).await };
+        match named.await {
+            Ok(named) => Ok((log_of(&named) == log_of(timeline.archive())).then_some(config)),
+            Err(_) if !config.has_keep_policy() => Ok(None),
+            Err(failure) => Err(failure.effect(effect)),
+        }
+    }
 }
 
 /// Runs the verb. Given again after it was ended, it goes on.
@@ -67,19 +101,34 @@ pub async fn run(args: Args) -> Outcome {
     let timeline = storage::timeline(&archive, args.room.env(), args.room.temp_dir()).await?;
     // Not from now: a log that was stopped would lose one more day each night.
     let end = timeline.info().log_max.unwrap_or_else(local_now);
-    let keep = match args.keep_daily {
-        Some(days) => Keep::Daily(days.into()),
-        None if args.until.is_none() => Keep::Everything,
-        None => Keep::Since(checkpoint_or(timeline.archive(), until.as_ref(), end)?),
+    let since = until.map(|until| checkpoint_or(timeline.archive(), Some(&until), end));
+    let keep = match (since.transpose()?, args.keep_daily) {
+        (Some(ts), Some(days)) => Keep::SinceAndDaily(ts, days.into()),
+        (Some(ts), None) => Keep::Since(ts),
+        (None, Some(days)) => Keep::Daily(days.into()),
+        (None, None) => Keep::Everything,
     };
-    let change = PolicyChange {
+    let mut change = PolicyChange {
         may_shorten: args.shorten_policy,
         ..args.policy.change()
     };
+    let config = args.config_of(&timeline).await?;
+    if let Some(config) = &config {
+        let stored = store::read(timeline.storage()).await?.policy;
+        change = change.or_raising(&config.keep_policy(), &stored);
+    }
     let bar = progress::spinner("reading metadata");
     let planned = Retention::plan_with(timeline, keep, change).await;
     bar.finish_and_clear();
     let planned = planned?;
+    if let Some(period) = config.and_then(|config| config.retention)
+        && let Some(begin) = &planned.report().log_begins
+        && time::lag(end, begin.ts()) < period.get()
+    {
+        args.output.warn(&[format!(
+            "the flags retain less than `retention = \"{period}\"` in the configuration file"
+        )]);
+    }
     let report = match args.yes {
         true => {
             let bar = progress::counter("flushes deleted");

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use pitr_archive::verdict::{Cause, Gap, Purpose};
 use pitr_budget::MemoryBudget;
 use pitr_daemon::config::ByteSize;
 use pitr_daemon::storage;
@@ -408,11 +409,7 @@ async fn show_plan(args: &Args) -> Outcome {
     {
         output::say(&format!("note: when the log began, {note}"));
     }
-    let warnings = plan
-        .warnings()
-        .iter()
-        .filter(|warning| !warning.is_accepted_risk());
-    output::warn_of(warnings);
+    output::warn_of(plan.warnings().iter().filter(|it| !it.is_accepted_risk()));
     if let Some(log) = &plan.log {
         let mut report = PlanReport::new(&plan, log);
         let changes_only = report.changes_only;
@@ -569,12 +566,18 @@ fn print_directory(args: &Args, restored: RestoredDirectory, may_be_clone: bool)
 }
 
 fn print(args: &Args, restored: &Restored, report: RestoreReport) -> Result<(), Failure> {
+    let trust = restored.plan.trust(Purpose::Keys);
+    let is_of_snapshot = |gap: &Gap| matches!(gap.cause, Cause::DoubtfulSnapshot(_));
     let verified = match (report.verified, report.changes_only) {
         (true, true) => "yes, but only the changes; older data is missing",
-        (true, false) if !restored.plan.is_exact() => IN_DOUBT,
+        (true, false) if !trust.is_exact() => IN_DOUBT,
         (true, false) => "yes",
-        (false, _) if restored.plan.snapshot_doubt().is_some() => MAY_BE_CLONE,
-        (false, _) if restored.plan.missing_changes().is_some() => {
+        (false, _) if trust.gaps().any(is_of_snapshot) => MAY_BE_CLONE,
+        (false, _)
+            if trust
+                .require()
+                .is_err_and(|it| it.code != Code::TidbNotVerified) =>
+        {
             "no, changes are missing from the archive"
         }
         (false, _) => "no",

@@ -66,7 +66,7 @@ pub async fn run(args: Args) -> Outcome {
         .await?;
     source.keys = KeySelection::of(wanted.clone());
     let data = PastData::open(source, Versions::Newest, args.past.options()).await?;
-    output::warn_of(data.plan().warnings());
+    output::warn_of(&data.plan().warnings());
     let ranges = match wanted {
         none if none.is_empty() => vec![pitr_foundation::ranges::everything()],
         ranges => ranges,

@@ -62,7 +62,7 @@ impl Entry {
     fn of(snapshot: &Snapshot, facts: &Facts, archive: &Archive) -> Self {
         let problem = match &snapshot.state {
             SnapshotState::Usable => {
-                let verdict = facts.from_origin(snapshot.origin(archive), snapshot.at);
+                let verdict = facts.judge_from(snapshot.origin(archive), snapshot.at);
                 verdict.gaps().next().map(|gap| match gap.cause {
                     Cause::Imported => "taken during a restore or an import".to_owned(),
                     _ => doubts::describe(gap),

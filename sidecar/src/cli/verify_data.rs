@@ -110,7 +110,6 @@ fn draw(bar: &ProgressBar, stage: Stage) {
     let (message, done, total) = match stage {
         Stage::Log(done, total) => ("log", done, total),
         Stage::Snapshots(done, total) => ("snapshots", done, total),
-        Stage::LongTerm(done, total) => ("long-term states", done, total),
         Stage::Metadata => ("metadata", 0, 0),
     };
     if bar.message() != message {

@@ -10,6 +10,7 @@ use pitr_failure::{Exit, Failure};
 use pitr_foundation::cluster::Cluster;
 use pitr_foundation::ranges::RawRange;
 use pitr_foundation::time::Point;
+use pitr_operations::states;
 use pitr_operations::verification::{self, Verified};
 use pitr_restore_worker::{Env, Progress};
 use pitr_timeline::{KeySelection, LogSource, Timeline, When};
@@ -136,6 +137,14 @@ pub async fn run(args: Args) -> Outcome {
         Some(point) => point,
         None => Point::Tso(verification::random_moment(&archive).await?),
     };
+    if let Some(text) = &args.at {
+        let (when, is_name) = (
+            When::given(Some(point.clone())),
+            Point::parse(text).is_err(),
+        );
+        let temp_dir = args.archive.room.temp_dir();
+        Box::pin(states::verify_in_log(&archive, &when, is_name, &temp_dir)).await?;
+    }
     let verifying = args.archive.verify(archive, Some(point), Vec::new(), None);
     show(args.output, &verifying.await?, "can be restored")
 }

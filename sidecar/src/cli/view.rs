@@ -114,7 +114,7 @@ async fn serve(args: &Args) -> Outcome {
         view.replace(&setting_key(volume), setting);
     }
     let plan = view.plan();
-    output::warn_of(plan.warnings());
+    output::warn_of(&plan.warnings());
     let advertised = args.advertise_addr.clone();
     let report = Report {
         archive: plan.slices.uri.clone(),

@@ -155,7 +155,7 @@ async fn of_archive(url: &StorageUrl, args: &Args) -> Result<Vec<Volume>, Failur
         ..LogSource::whole(timeline)
     };
     let state = source.open().await?;
-    output::warn_of(state.warnings());
+    output::warn_of(&state.warnings());
     let progress = Arc::new(Progress::default());
     let reading = volumes::of_archive(&state, log_min, std::env::temp_dir(), progress.clone());
     progress::restoring(reading, &progress).await

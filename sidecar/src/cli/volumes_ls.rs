@@ -80,7 +80,7 @@ pub async fn run(args: Args) -> Outcome {
     let (volume, source) = args.volume.source(args.at.as_deref()).await?;
     let options = args.volume.past.options().with_access(Access::Lookups);
     let data = PastData::open(source.clone(), Versions::Newest, options.clone()).await?;
-    output::warn_of(data.plan().warnings());
+    output::warn_of(&data.plan().warnings());
     let at = data.plan().restored;
     let missing = match data.while_read(list(&args, &data, &volume, [at, at])).await {
         Err(failure) if failure.code == Code::KeyNotInLog && args.at.is_some() => failure,

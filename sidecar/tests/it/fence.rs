@@ -324,7 +324,7 @@ fn a_write_that_was_held_up_for_longer_than_the_lease_that_permitted_it_leaves_n
     .unwrap();
     let slow: Arc<OnceLock<Arc<FaultyStorage>>> = Arc::default();
     let handle = slow.clone();
-    let open: serve::OpenStorage = Arc::new(move |info| {
+    let open: pitr_capture::OpenStorage = Arc::new(move |info| {
         let held_up = Rule::always(Call::Write, Fault::Delay(Duration::from_secs(6)));
         let plan = FaultPlan::none().with(held_up.on_names(|name| name.ends_with(".meta")));
         let storage = FaultyStorage::new(storage::open_task(info)?, plan);

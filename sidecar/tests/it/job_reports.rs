@@ -61,6 +61,61 @@ fn the_process_with_the_settings_runs_the_jobs_and_is_missed_when_it_stops() {
 }
 
 #[test]
+fn the_settings_of_two_processes_are_merged_and_outlast_one_until_it_is_restarted() {
+    let cluster = Cluster::start_with(|config| config.stores = 2);
+    let (archive, copy) = (Storage::new(), Storage::new());
+    let url = archive.url();
+    let start = |store: usize, settings: &str| {
+        let store = cluster.playground.addresses()[store].store;
+        let lines = format!("store-address = \"{store}\"\n{settings}\n[storage]\nurl = \"{url}\"");
+        Sidecar::start_without_address(&cluster, &lines)
+    };
+    let status = || cluster.run(&["status", "--verbose"]).stdout;
+    let wait_for = |parts: &[&str]| {
+        wait_until(&format!("`status` has {parts:?}"), || {
+            let text = status();
+            parts.iter().all(|part| text.contains(part))
+        });
+    };
+    let spare = start(0, "retention = \"7d\"\nkeep-monthly = 12");
+    wait_for(&["retention:      7d"]);
+    let copying = start(
+        1,
+        &format!("retention = \"90d\"\n[copy]\nurl = \"{}\"", copy.url()),
+    );
+    wait_for(&[
+        "retention:      90d",
+        "not `--retention 7d`",
+        "copy: last success",
+    ]);
+    spare.stop();
+    let spare = start(0, "retention = \"120d\"\nkeep-monthly = 24");
+    wait_for(&["retention:      120d", "24 monthly", "copy: last success"]);
+
+    copying.stop();
+    let copying = start(
+        1,
+        &format!("retention = \"200d\"\n[copy]\nurl = \"{}\"", copy.url()),
+    );
+    wait_for(&["retention:      200d"]);
+    copying.stop();
+    wait_for(&[
+        "retention:      200d",
+        "the job copy is overdue",
+        "--copy-to",
+    ]);
+
+    spare.stop();
+    let restarted = [0, 1].map(|store| start(store, "retention = \"3d\""));
+    wait_for(&["retention:      3d"]);
+    wait_until("nothing is reported", || {
+        let text = status();
+        !text.contains("conflict") && !text.contains("overdue")
+    });
+    restarted.into_iter().for_each(Sidecar::stop);
+}
+
+#[test]
 fn the_jobs_of_each_archive_run_only_in_the_process_with_its_settings() {
     let cluster = Cluster::start_with(|config| config.stores = 2);
     let (first, second) = (Storage::new(), Storage::new());

@@ -8,6 +8,7 @@ use uuid::Uuid;
 use crate::archives::GoldenArchive;
 use crate::bucket::Bucket;
 use crate::command::tikv_pitr;
+use crate::system::{Client, Cluster, Sidecar, Storage};
 
 const DAY_MS: u64 = 24 * 3600 * 1000;
 
@@ -82,4 +83,33 @@ fn a_log_of_tikv_without_seals_gives_no_state() {
 
     let listed = tikv_pitr(&["keep", "-s", &url, "--json"]).json();
     assert_eq!(listed.get("long_term"), None);
+}
+
+#[test]
+fn a_state_in_an_archive_tier_stops_neither_a_new_one_nor_a_truncation_or_a_verification() {
+    let (cluster, archive) = (Cluster::start(), Storage::new());
+    let client = Client::of(&cluster);
+    client.put(b"a", b"1");
+    cluster
+        .log_start_with(&archive.url(), &["--with-snapshot"])
+        .json();
+    let sidecar = Sidecar::start(&cluster);
+    let [old, new] = [client.now(), client.now()].map(|at| at.to_string());
+    cluster.run(&["snapshot", "create", "--json"]).json();
+    cluster.wait_checkpoint(client.now());
+    sidecar.stop();
+    let bucket = Bucket::of(archive.dir());
+    let url = bucket.url();
+    let run = |command: &[&str]| tikv_pitr(&[command, &["-s", &url, "--json"]].concat());
+    run(&["keep", "old", "--only", "--at", &old]).json();
+    bucket.archive(&format!("{old}-"));
+
+    run(&["keep", "new", "--only", "--at", &new]).json();
+    run(&["log", "truncate", "--keep-daily", "1", "--yes"]).json();
+    let verified = run(&["verify", "data"]);
+    verified.fails_with(0, &["in an archive tier, and was not verified"]);
+    run(&["verify", "restore", "--at", "new"]).json();
+    let states = &run(&["keep"]).json()["long_term"]["states"];
+    assert_eq!(states[0]["damaged"], false);
+    assert_eq!(states[1]["bytes"], states[1]["new_bytes"]);
 }

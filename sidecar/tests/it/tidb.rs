@@ -17,7 +17,7 @@ use crate::system::{Client, Cluster, Sidecar, Storage, wait_until};
 const SCHEMA_VERSION: &[u8] = b"mSchemaVe\xFFrsionKey\xFF\0\0\0\0\0\0\0\0\xF7\0\0\0\0\0\0\0s";
 const DDL_JOB: &[u8] = b"t\x80\0\xFF\xFF\xFF\xFF\xFF\xFE_r\x80\0\0\0\0\0\0\x07";
 
-fn start(lines: &str) -> (Cluster, Client, Storage, Sidecar) {
+pub fn start(lines: &str) -> (Cluster, Client, Storage, Sidecar) {
     let (cluster, archive) = (Cluster::start(), Storage::new());
     let client = Client::of(&cluster);
     client.put(SCHEMA_VERSION, b"1");
@@ -86,24 +86,27 @@ fn put_step(client: &Client, version: u64, kind: u8) {
     client.put(SCHEMA_VERSION, version.to_string().as_bytes());
 }
 
-#[test]
-fn a_logged_job_is_verified_and_an_ingested_index_gets_its_sql() {
-    let (cluster, client, archive, sidecar) = start("unlogged-check-interval = \"0s\"\n");
+/// Finishes a job on the table `shop.t`, and returns a later time. A `reorg` of 2 ingests its index.
+pub fn run_job(client: &Client, id: u64, kind: u8, reorg: u8) -> Ts {
     let name = |name: &str| json!({"O": name, "L": name});
     let table = json!({"id": 7, "name": name("t"), "state": 5,
         "cols": [{"id": 1, "name": name("n"), "state": 5, "type": {"Tp": 3, "Flen": 11}}],
         "index_info": [{"id": 1, "idx_name": name("by_n"), "state": 5, "index_type": 1, "idx_cols": [{"name": name("n"), "length": -1}]}]});
     let database = json!({"id": 2, "db_name": name("shop"), "state": 5});
-    put_field(&client, "DBs", b"DB:2", &database);
-    put_field(&client, "DB:2", b"Table:7", &table);
-    let run_job = |id: u64, kind: u8, reorg: u8| {
-        put_step(&client, id, kind);
-        let job = json!({"id": id, "type": kind, "state": 6, "reorg_meta": {"reorg_tp": reorg},
+    put_field(client, "DBs", b"DB:2", &database);
+    put_field(client, "DB:2", b"Table:7", &table);
+
+    put_step(client, id, kind);
+    let job = json!({"id": id, "type": kind, "state": 6, "reorg_meta": {"reorg_tp": reorg},
             "binlog": {"FinishedTS": client.now().get(), "TableInfo": table}});
-        put_field(&client, "DDLJobHistory", &id.to_be_bytes(), &job);
-        client.now()
-    };
-    let (logged, ingested) = (run_job(2, 3, 0), run_job(3, 7, 2));
+    put_field(client, "DDLJobHistory", &id.to_be_bytes(), &job);
+    client.now()
+}
+
+#[test]
+fn a_logged_job_is_verified_and_an_ingested_index_gets_its_sql() {
+    let (cluster, client, archive, sidecar) = start("unlogged-check-interval = \"0s\"\n");
+    let (logged, ingested) = (run_job(&client, 2, 3, 0), run_job(&client, 3, 7, 2));
     cluster.wait_checkpoint(ingested);
     sidecar.stop();
 

@@ -38,7 +38,7 @@ fn nothing_is_lost_when_every_third_write_of_the_storage_fails() {
         source.pd(),
     ))
     .unwrap();
-    let open: serve::OpenStorage = Arc::new(|info| {
+    let open: pitr_capture::OpenStorage = Arc::new(|info| {
         let plan = FaultPlan::every_nth_write(3, When::Alternate);
         Ok(FaultyStorage::new(storage::open_task(info)?, plan))
     });

@@ -243,6 +243,10 @@ impl World {
                         .run(RetentionJob::new(period, Duration::ZERO).with_br_backups(has_br))
                         .await?;
                 }
+                Command::KeepDailyAndSince(days, time) => {
+                    let keep = Keep::SinceAndDaily(self.resolve(time), days.into());
+                    self.truncate(keep, promised_from).await?
+                }
                 Command::KeepDaily(days) => {
                     self.truncate(Keep::Daily(days.into()), promised_from)
                         .await?
@@ -407,6 +411,11 @@ impl World {
         let from = match keep {
             Keep::Since(ts) | Keep::Period(ts) => ts,
             Keep::Everything => Ts::ZERO,
+            Keep::SinceAndDaily(ts, days) => {
+                self.model.oracle.expire_within_days();
+                let of_model = self.model.oracle.start_of_days(days, self.start);
+                ts.min(of_model.max(self.start_of_stored_days(days)))
+            }
             Keep::Daily(days) => {
                 self.model.oracle.expire_within_days();
                 self.model

@@ -116,7 +116,8 @@ impl World {
                 Command::TruncateUntil(_)
                 | Command::Retain(_)
                 | Command::RetainForBr(_)
-                | Command::KeepDaily(_),
+                | Command::KeepDaily(_)
+                | Command::KeepDailyAndSince(..),
             ) => digest(
                 self.storage
                     .contents()

@@ -661,7 +661,10 @@ fn truncation(rng: &mut StdRng) -> Command {
             until => Command::TruncateUntil(until),
         }
     } else {
-        Command::KeepDaily([1, 1, 2, 7][rng.random_range(0..4)])
+        match rng.random_range(0..4_usize) {
+            0 => Command::KeepDailyAndSince(1, Time::Back(5)),
+            other => Command::KeepDaily([1, 2, 7][other - 1]),
+        }
     }
 }
 

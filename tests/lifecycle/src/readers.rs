@@ -14,7 +14,9 @@ use pitr_operations::verification;
 use pitr_restore_worker::restore::Versions;
 use pitr_restore_worker::{RestoreOptions, plan_point, restore_onto};
 use pitr_timeline::recovery_window::ArchiveFacts;
-use pitr_timeline::{Begin, CheckedState, KeySelection, LogSource, When, Writing, assessment};
+use pitr_timeline::{
+    Begin, CheckedState, KeySelection, LogSource, Purpose, When, Writing, assessment,
+};
 
 use crate::answers::{Answer, Data, Judged, Question, UNLOGGED_WARNING, UNPROVEN_WARNING};
 use crate::copy::LogState;
@@ -322,7 +324,7 @@ fn answer_of(state: &CheckedState, found: State) -> Answer {
         at: state.restored,
         data: Data::Pairs(found),
         warnings: state.warnings().iter().map(ToString::to_string).collect(),
-        is_inexact: state.missing_changes().is_some(),
+        is_inexact: state.trust(Purpose::Keys).require().is_err(),
     }
 }
 

@@ -70,6 +70,8 @@ pub enum Command {
     RetainForBr(Time),
     /// `log truncate --keep-daily`.
     KeepDaily(u8),
+    /// The same with `--until`.
+    KeepDailyAndSince(u8, Time),
     /// `keep`, with the number of the name.
     Keep(u8, Time),
     /// `release`.

@@ -269,6 +269,8 @@ impl ModelStorage {
     }
 
     async fn write(&self, path: &str, data: Payload, is_new: bool) -> Result<()> {
+        let is_listed = pitr_archive::layout::find(path).is_some();
+        assert!(is_listed, "the table of stored objects lacks {path}");
         self.receive().await;
         self.survive(true).await;
         let mut contents = self.contents();

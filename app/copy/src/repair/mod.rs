@@ -130,9 +130,9 @@ pub async fn run(request: Request, progress: Arc<Progress>) -> Result<RepairRepo
         opened = Archive::open(archive.clone(), env).await?;
     }
     let watch = Watch::of(&opened).await?;
-    Box::pin(snapshots::repair(&repair, &opened)).await?;
+    let states = Box::pin(states::repair(&repair, &opened, fork)).await?;
+    Box::pin(snapshots::repair(&repair, &opened, &states)).await?;
     Box::pin(log::repair(&repair, &opened, fork)).await?;
-    Box::pin(states::repair(&repair, &opened, fork)).await?;
     if !is_dry_run {
         Box::pin(repair.record_result()).await?;
     }

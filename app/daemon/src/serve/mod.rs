@@ -24,11 +24,13 @@ mod protection;
 mod reporting;
 mod restore_service;
 mod startup;
+mod stop;
 
 use std::sync::Arc;
 
+use self::stop::stopped;
 use pitr_authority::claim::Periods;
-pub use pitr_capture::OpenStorage;
+use pitr_capture::OpenStorage;
 use pitr_capture::log_backup::ServiceState;
 use pitr_capture::{Clients, Context, supervisor};
 use pitr_cluster::tls::Security;
@@ -196,10 +198,4 @@ async fn run_service(
     // Without PD each of them waits until its time is over.
     tokio::join!(coordination.leave(), seat.leave());
     Ok(ended?)
-}
-
-/// Waits until `stop` turns true.
-async fn stopped(stop: &mut watch::Receiver<bool>) {
-    // A sender that is gone means nobody can ask for anything else.
-    let _ = stop.wait_for(|stop| *stop).await;
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use pitr_archive::Archive;
 use pitr_foundation::time;
-use pitr_timeline::states::{StateReport, StatesReport, store};
+use pitr_timeline::states::{StateReport, StatesReport, losses, store};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
@@ -15,7 +15,7 @@ pub struct LongTermStatus {
     /// The long-term states and their policy; absent if there are none. Of the `serve` processes, only the one that runs the jobs has it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub long_term: Option<StatesReport>,
-    /// Why the index of the long-term states cannot be read; absent if it can.
+    /// Why the index of the long-term states cannot be read, or which states it has lost.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub long_term_problem: Option<String>,
 }
@@ -28,7 +28,7 @@ impl LongTermStatus {
                 let report = StatesReport::of(archive, &index, time::local_now());
                 return LongTermStatus {
                     long_term: (!report.is_empty()).then_some(report),
-                    long_term_problem: None,
+                    long_term_problem: losses::check(archive, &index).err().map(|lost| lost.what),
                 };
             }
             Ok(Err(failure)) => failure.what,

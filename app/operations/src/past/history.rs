@@ -70,8 +70,8 @@ impl History {
     }
 
     /// What its user has to know. That the log holds changes only is the nature of a history.
-    pub fn warnings(&self) -> Vec<&Warning> {
-        let all = self.data.plan().warnings().iter();
+    pub fn warnings(&self) -> Vec<Warning> {
+        let all = self.data.plan().warnings().into_iter();
         all.filter(|warning| !matches!(warning, Warning::ChangesOnly(_)))
             .collect()
     }

@@ -12,6 +12,7 @@ use pitr_foundation::time;
 use pitr_timeline::holds::Hold;
 
 use super::Keep;
+use super::promises::Promise;
 
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
@@ -43,51 +44,66 @@ pub(super) struct Choice {
 }
 
 impl History {
-    /// Leaves every time that `keep` retains or that is held, if it can be restored now.
+    /// Leaves every time that `keep` retains or that is pinned, if it can be restored now.
     pub fn choose(&self, keep: Keep) -> Choice {
-        let (mut choice, retained_from) = match keep {
-            Keep::Everything => return self.starting_at(None, None),
-            Keep::Since(ts) => (self.since(ts), ts),
-            Keep::Period(ts) => (self.starting_at(self.snapshot_for(ts), None), ts),
-            Keep::Daily(days) => {
-                let choice = self.daily(days);
-                let from = choice.log_begins.unwrap_or_default();
-                let log_begins = choice.log_begins.and_then(|at| self.snapshot_for(at));
-                (
-                    Choice {
-                        log_begins,
-                        ..choice
-                    },
-                    from,
-                )
-            }
+        self.keeping(&Promise::of_log(keep, &self.holds))
+    }
+
+    /// Leaves what any of the promises needs, so another promise never deletes more.
+    pub fn keeping(&self, promises: &[Promise]) -> Choice {
+        let mut each = promises.iter().map(|it| (it, self.keeping_one(it)));
+        let Some((_, (mut all, mut from))) = each.next() else {
+            return self.starting_at(None, None);
         };
-        let mut promised_from = retained_from;
-        if let Some(hold) = self.holds.first() {
-            let held_from = hold.at.ts();
-            promised_from = promised_from.min(held_from);
-            // Without an exact origin before it, it may rely on an external snapshot, whose time is not known.
-            let has_origin = self
-                .facts
-                .origins()
-                .any(|origin| origin.at <= held_from && self.facts.is_clean(origin));
-            let needed = self.snapshot_for(held_from).filter(|_| has_origin);
-            if needed < choice.log_begins {
+        for (promise, (choice, promised_from)) in each {
+            from = from.min(promised_from);
+            let is_pin = matches!(promise, Promise::Pin(_));
+            if choice.log_begins < all.log_begins {
+                all.pinned_until = all.log_begins.filter(|_| is_pin);
+                all.log_begins = choice.log_begins;
+                all.note = choice.note;
+            } else if is_pin {
+                // It promises times, not snapshots, and the proof retains those that they need.
+                continue;
+            }
+            all.kept.extend(choice.kept);
+        }
+        all.kept.sort();
+        all.kept.dedup();
+        self.prove(all, from)
+    }
+
+    /// Returns what one promise needs, and its first time.
+    fn keeping_one(&self, promise: &Promise) -> (Choice, Ts) {
+        let (from, note) = match promise {
+            Promise::Since(ts) => return (self.since(*ts), *ts),
+            Promise::Period(ts) => return (self.starting_at(self.snapshot_for(*ts), None), *ts),
+            Promise::Daily(days) => {
+                let mut choice = self.daily(*days);
+                let from = choice.log_begins.unwrap_or_default();
+                choice.log_begins = choice.log_begins.and_then(|at| self.snapshot_for(at));
+                return (choice, from);
+            }
+            Promise::Pin(Hold { name, at, .. }) => {
                 let note = advice![
-                    format!(
-                        "the pin `{}` protects every point in time from {} on; ",
-                        hold.name, hold.at
-                    ),
+                    format!("the pin `{name}` protects every point in time from {at} on; "),
                     command!["release", "NAME", Archive],
                     " removes it"
                 ];
-                choice = Choice {
-                    pinned_until: choice.log_begins,
-                    ..self.starting_at(needed, Some(note.into()))
-                };
+                (at.ts(), note.into())
             }
-        }
-        self.prove(choice, promised_from)
+            Promise::WithoutState(at, why) => (
+                *at,
+                format!("the log of {} is retained, because {why}", time::line(*at)),
+            ),
+        };
+        // Without an exact origin before it, it may rely on an external snapshot, whose time is not known.
+        let has_origin = self
+            .facts
+            .origins()
+            .any(|origin| origin.at <= from && self.facts.is_clean(origin));
+        let needed = self.snapshot_for(from).filter(|_| has_origin);
+        (self.starting_at(needed, Some(note)), from)
     }
 
     /// Takes back the removal of each snapshot without which a time from `from` on would get worse.

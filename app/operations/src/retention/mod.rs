@@ -2,7 +2,7 @@
 //!
 //! Every moment that is retained or held can still be restored afterwards. It needs the newest snapshot before it, and the log since that
 //! snapshot; so that is where the log begins then. Older snapshots go with the older log, but for files to which newer snapshots refer
-//! ([`pitr_timeline::references`]). `choice` proves this by the metadata, and `rehearsal` by the bytes, before anything is removed.
+//! ([`pitr_timeline::references`]). `promises` lists those times. `choice` proves them by the metadata, and `rehearsal` by the bytes, before anything is removed.
 //! `removal` deletes it, and `full_storage` makes room where even the lock cannot be written. [`long_term`] first saves the points
 //! in time that outlast their log.
 
@@ -11,6 +11,7 @@ mod full_storage;
 pub mod long_term;
 pub mod period;
 pub mod pinned;
+mod promises;
 mod rehearsal;
 mod removal;
 
@@ -40,6 +41,7 @@ use serde::Serialize;
 use self::choice::{Choice, History};
 use self::full_storage::Room;
 use self::long_term::LongTermPlan;
+use self::promises::Promises;
 
 /// What stays.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,6 +52,8 @@ pub enum Keep {
     Period(Ts),
     /// The newest snapshot of each of the last so many days that have one, and every moment since the oldest of them.
     Daily(usize),
+    /// Everything that either [`Keep::Since`] or [`Keep::Daily`] retains.
+    SinceAndDaily(Ts, usize),
     /// The whole log and all its snapshots. Only long-term states expire.
     Everything,
 }
@@ -92,8 +96,8 @@ pub struct Retention {
     keep: Keep,
     history: History,
     choice: Choice,
-    /// The folder of the snapshot with which the archive begins afterwards, if the log is cut at one.
-    first_snapshot: Option<String>,
+    /// The snapshot with which the archive begins afterwards, if the log is cut at one.
+    first_snapshot: Option<(Ts, String)>,
     sweep: Sweep,
     /// Folders of the snapshots that go.
     snapshots: Vec<String>,
@@ -118,7 +122,8 @@ impl Retention {
         keep: Keep,
         change: PolicyChange,
     ) -> Result<Self, Failure> {
-        if let (Keep::Daily(_), Err(reason)) = (keep, time::local_zone()) {
+        if let (Keep::Daily(_) | Keep::SinceAndDaily(..), Err(reason)) = (keep, time::local_zone())
+        {
             let what = format!("cannot determine when a day starts on this machine: {reason}");
             return Err(Failure::new(Code::BadTime, what).effect("nothing was removed"));
         }
@@ -127,7 +132,7 @@ impl Retention {
         let end = info.backup_meta.as_ref().and(info.log_max).ok_or_else(|| {
             Failure::new(Code::NoCheckpoint, "the archive has no checkpoint").at(&info.uri)
         })?;
-        if let Keep::Since(ts) | Keep::Period(ts) = keep {
+        if let Keep::Since(ts) | Keep::Period(ts) | Keep::SinceAndDaily(ts, _) = keep {
             let checked = Limit::Checkpoint(info).check(ts);
             checked.map_err(|failure| failure.effect("nothing was removed"))?;
         }
@@ -168,7 +173,11 @@ impl Retention {
             distorted,
             holds: holds::list(archive).await?,
         };
-        let choice = history.choose(keep);
+        let stored = Box::pin(long_term::read_index(archive)).await?;
+        let mut index = stored.clone();
+        long_term::apply(&change, &mut index)?;
+        let promises = Promises::of(archive, &history, keep, index)?;
+        let choice = promises.choice.clone();
         let folders = usable
             .iter()
             .map(|snapshot| (snapshot.at, snapshot.folder.clone()));
@@ -176,7 +185,7 @@ impl Retention {
         let mut plan =
             Retention::of(timeline, keep, history, choice, usable, &assessed.listed).await?;
         plan.change = change;
-        plan.report.long_term = Box::pin(plan.plan_states()).await?;
+        plan.report.long_term = Box::pin(plan.plan_states(&stored, &promises)).await?;
         Ok(plan)
     }
 
@@ -251,7 +260,7 @@ impl Retention {
             long_term: None,
         };
         Ok(Retention {
-            first_snapshot: first_snapshot.map(|(_, folder)| folder),
+            first_snapshot,
             usable,
             timeline,
             keep,
@@ -274,11 +283,12 @@ impl Retention {
     /// of each flush. After an interruption the same command continues. An object that cannot be deleted is an error, which is returned
     /// after the others are gone.
     pub async fn carry_out(self, gone: impl Fn()) -> Result<RetentionReport, Failure> {
-        let (uri, pinned_until) = (self.report.archive.clone(), self.choice.pinned_until);
         // Before the rehearsal, which may take hours.
         require_deletions(self.timeline.storage()).await?;
-        let long_term = Box::pin(self.create_states()).await?;
-        let mut rehearsed = match self.rehearse().await {
+        let plan = Box::pin(self.examine_states()).await?;
+        let (uri, pinned_until) = (plan.report.archive.clone(), plan.choice.pinned_until);
+        let long_term = Box::pin(plan.create_states()).await?;
+        let mut rehearsed = match plan.rehearse().await {
             Err(gone) if gone.code == Code::NoBackupMeta => return Err(truncated_meanwhile(&uri)),
             rehearsed => rehearsed?,
         };
@@ -316,8 +326,8 @@ impl Retention {
                 .snapshots_removed
                 .iter()
                 .any(|at| at.tso < self.unfinished_until.get());
-        if let Some(folder) = self.first_snapshot.as_ref().filter(|_| removes_older) {
-            rehearsal::check_first_snapshot(&self.timeline, folder, &temp_dir).await?;
+        if let Some(first) = self.first_snapshot.as_ref().filter(|_| removes_older) {
+            rehearsal::check_first_snapshot(&self.timeline, first, &temp_dir).await?;
         }
         let choice = rehearsal::keep_irreplaceable(
             &self.timeline,
@@ -372,7 +382,7 @@ impl Retention {
         {
             return Err(truncated_meanwhile(&now.info.uri));
         }
-        self.require_states().await
+        Box::pin(self.require_states(now)).await
     }
 
     /// Whether a plan that had known this pin would retain more.

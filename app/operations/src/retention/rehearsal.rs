@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use pitr_archive::snapshots::Snapshot;
 use pitr_failure::{Code, Exit, Failure, advice, command};
 use pitr_format::Ts;
 use pitr_format::digest::ScanDigest;
@@ -9,15 +10,20 @@ use pitr_foundation::time;
 use pitr_timeline::{Begin, KeySelection, Policy, Timeline, When};
 
 use super::choice::Choice;
-use crate::verification::{replayed_state, snapshots};
+use crate::verification::replayed_state;
+use crate::verification::snapshots::SnapshotReader;
 
 /// Fails unless every file of the snapshot in `folder` is intact: it is about to be the only copy of what is older.
 pub(super) async fn check_first_snapshot(
     timeline: &Timeline,
-    folder: &str,
+    (at, folder): &(Ts, String),
     temp_dir: &Path,
 ) -> Result<(), Failure> {
-    let Some(damage) = snapshots::check_one(timeline, folder, temp_dir).await? else {
+    let mut reader = SnapshotReader::new(timeline.archive().env(), temp_dir);
+    reader.summarizes = false;
+    let snapshot = Snapshot::of_catalog(timeline.archive(), *at, folder);
+    reader.read(timeline, &snapshot).await?;
+    let Some(damage) = reader.record(timeline, time::local_now()).await?.pop() else {
         return Ok(());
     };
     let what = format!(

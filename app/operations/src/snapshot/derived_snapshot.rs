@@ -24,13 +24,9 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
-use parking_lot::Mutex;
-use pitr_archive::encryption::write_keys;
 use pitr_archive::snapshots::FileList;
 use pitr_failure::{Code, Failure, advice, command};
-use pitr_format::cipher::DataKey;
 use pitr_format::digest::ScanDigest;
-use pitr_format::snapshot_meta::SnapshotMeta;
 use pitr_foundation::ranges::{self, RawRange};
 use pitr_foundation::time;
 use pitr_proto::backup::File;
@@ -39,9 +35,8 @@ use pitr_restore_worker::base::Base;
 use pitr_restore_worker::restore::RestoreOptions;
 use pitr_restore_worker::sst::rocks::RocksSstFactory;
 use pitr_timeline::plan::RestorePlan;
-use pitr_timeline::snapshot_head::Head;
 use pitr_timeline::{
-    CheckedState, LogSource, Timeline, Warning, Writing, snapshot_folders, summary,
+    CheckedState, LogSource, Purpose, Timeline, Warning, Writing, snapshot_folders, summary,
 };
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -132,7 +127,7 @@ async fn make_of(
             return Err(plan.nothing_to_read());
         }
     }
-    let (info, storage, at) = (timeline.info(), plan.storage.clone(), plan.restored);
+    let (storage, at) = (plan.storage.clone(), plan.restored);
     let options = RestoreOptions {
         sst: Arc::new(RocksSstFactory::for_storage()),
         // One file for each column family: BR finds the two by their names.
@@ -148,10 +143,7 @@ async fn make_of(
         .base
         .as_ref()
         .is_some_and(|base| base.decrypt.is_some());
-    let is_encrypted = is_base_encrypted || plan.slices.reads.is_encrypted();
-    let key = write_keys(storage.as_ref(), plan.env.clock.as_ref(), is_encrypted)
-        .await?
-        .map(|keys| keys.snapshots);
+    let key = new_files::key_for(plan).await?;
     // All files of a snapshot have the same key, or none.
     let unchanged = if key.is_some() == is_base_encrypted {
         Unchanged::take(timeline, plan, &options).await?
@@ -166,15 +158,9 @@ async fn make_of(
         snapshot_folders::of_referring(at)
     };
     let target = SnapshotFolder {
-        storage: storage.clone(),
-        folder: folder.clone(),
-        run: plan.env.random.uuid(),
-        at,
-        key: key.clone(),
-        env: plan.env.clone(),
         unchanged: unchanged.files,
-        written: Mutex::default(),
         known: plan.summary().await,
+        ..SnapshotFolder::new(plan, &folder, key.clone())
     };
     // The scan digest comes from the files, as they are read back.
     let writing = Writing {
@@ -199,10 +185,7 @@ async fn make_of(
         let what = "the files of the snapshot differ from the data in the archive";
         return Err(unfinished(Failure::new(Code::TargetDiffers, what)));
     }
-    let Some(logged) = info.backup_meta.as_ref() else {
-        let what = "the archive does not identify its cluster";
-        return Err(unfinished(Failure::new(Code::UnknownLog, what)));
-    };
+
     let ranges = timeline.ranges();
     let whole = (Bytes::new(), Bytes::new());
     let bounds = ranges.iter().map(|range| {
@@ -215,20 +198,12 @@ async fn make_of(
     close_holes(&mut files, &bounds.collect::<Vec<_>>());
     let made = describe(plan, &folder, &files, &referenced, &shown);
     target.known.retain(&files);
-    let mut head = Head::new(logged.cluster_id, at, ranges);
-    head.proves_r_keys = true;
-    head.made_from = Some(plan.base.as_ref().map_or(0, |base| base.ts.get()));
-    head.key_id = key.as_ref().map(DataKey::id);
+    let (head, meta) = new_files::metadata(timeline, plan, files, key.as_ref())?;
     let is_of_same_time = |warning: &Warning| match warning {
         Warning::AvoidedSnapshot(damaged) => damaged.at.tso == at.get(),
         _ => false,
     };
-    let meta = SnapshotMeta {
-        cluster_id: logged.cluster_id,
-        cluster_version: logged.cluster_version.clone(),
-        ts: at,
-        files,
-    };
+
     let list = FileList::new(meta.clone(), head.key_id.clone());
     let published = Base::of_list(
         &storage,
@@ -294,7 +269,9 @@ fn only_long_term(plan: &CheckedState) -> Failure {
 
 /// Later restores take the snapshot for a full copy of the cluster, so whatever the log lacks would never be missed again.
 pub(crate) fn refuse_unproven(plan: &CheckedState) -> Result<(), Failure> {
-    if plan.is_exact() && plan.log.as_ref().is_some_and(|log| !log.changes_only) {
+    if plan.trust(Purpose::Keys).is_exact()
+        && plan.log.as_ref().is_some_and(|log| !log.changes_only)
+    {
         return Ok(());
     }
     let why = plan

@@ -15,16 +15,17 @@ use bytes::{Bytes, BytesMut};
 use futures::{StreamExt, TryStreamExt};
 use pitr_archive::Archive;
 use pitr_archive::fetch::fetch;
-use pitr_archive::inventory::{Inventory, Query};
+use pitr_archive::inventory::{Inventory, Query, gaps};
 use pitr_archive::plan::Read;
 use pitr_archive::scratch::Scratch;
+use pitr_archive::snapshots::Snapshot;
+use pitr_archive::states::choose;
 use pitr_archive::verdict::Grade;
 use pitr_failure::restore::restore_failure;
 use pitr_failure::{Code, Failure, NextCommand, advice, command};
 use pitr_format::cipher::DataKey;
 use pitr_format::object_name::{BACKUP_LOCK, snapshot_file};
 use pitr_format::sha256::Sha256;
-use pitr_format::snapshot_meta::SnapshotMeta;
 use pitr_format::{Ts, lock};
 use pitr_foundation::storage::{if_exists, is_inside};
 use pitr_foundation::time;
@@ -32,10 +33,10 @@ use pitr_proto::backup::File;
 use pitr_restore_worker::Env;
 use pitr_storage::{Payload, Segment, SharedStorage, StorageErrorKind};
 use pitr_timeline::meanwhile::Watch;
-use pitr_timeline::snapshot_folders::{self, folder_of, read_list};
+use pitr_timeline::snapshot_folders::{self, folder_of};
 use pitr_timeline::snapshot_head::Head;
 use pitr_timeline::states::report::CONTENTS_NOTICE;
-use pitr_timeline::states::{STATES_DIR, State, open, store};
+use pitr_timeline::states::{STATES_DIR, store};
 use pitr_timeline::{base, doubts};
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -64,14 +65,6 @@ pub enum ExportEncryption {
 /// The keys of the snapshot and of its copy. Applying both converts either form into the other.
 #[derive(Clone)]
 struct Conversion(Vec<DataKey>);
-
-/// The snapshot or the long-term state that is exported.
-struct Source {
-    folder: String,
-    meta: SnapshotMeta,
-    key_id: Option<String>,
-    head: Option<Head>,
-}
 
 /// What to export.
 pub struct Export {
@@ -127,15 +120,10 @@ impl Export {
 
     async fn run_unwatched(&self, copied: &Copied) -> Result<ExportedSnapshot, Failure> {
         let began = Instant::now();
-        let Source {
-            folder,
-            mut meta,
-            key_id,
-            head,
-        } = match self.long_term_state().await? {
-            Some(state) => self.open_state(state).await?,
-            None => self.open_snapshot().await?,
-        };
+        let (snapshot, storage) = (self.choose_exact().await?, self.archive.storage());
+        let list = base::read_list(storage, &snapshot).await?;
+        let head = snapshot.read_head(storage).await?;
+        let (folder, mut meta, key_id) = (snapshot.folder, list.meta, list.key_id);
         let key = match (&self.encryption, &key_id) {
             (ExportEncryption::Key(key), _) => Some(key),
             (ExportEncryption::Unspecified, Some(_)) => {
@@ -196,108 +184,62 @@ impl Export {
         })
     }
 
-    async fn open_snapshot(&self) -> Result<Source, Failure> {
-        let folder = self.choose().await?;
-        self.refuse_inexact(&folder).await?;
-        // A list that was cut short would give a copy that looks complete.
-        let (_, key_id) = base::open_list(&self.archive, &folder).await?;
-        Ok(Source {
-            meta: read_list(self.archive.storage(), &folder).await?,
-            head: Head::of_archive(&self.archive, &folder).await?,
-            key_id,
-            folder,
-        })
-    }
-
-    /// The long-term state of exactly the requested time, preferably a sound one.
-    async fn long_term_state(&self) -> Result<Option<State>, Failure> {
-        let Some(at) = self.at else {
-            return Ok(None);
+    /// The copy has no catalog, so its restores could not report a defect.
+    async fn choose_exact(&self) -> Result<Snapshot, Failure> {
+        let archive = &self.archive;
+        let state = match self.at {
+            Some(at) => choose(archive, &store::read(archive.storage()).await?.states, at).cloned(),
+            None => None,
         };
-        let mut states = store::read(self.archive.storage()).await?.states;
-        states.retain(|state| state.at == at && !state.is_discarded(&self.archive));
-        Ok(states.into_iter().max_by_key(State::is_sound))
-    }
-
-    async fn open_state(&self, state: State) -> Result<Source, Failure> {
-        if let Some(doubt) = &state.doubt {
-            return Err(self.inexact(state.at, doubt));
-        }
-        // While the log has this time, its verdict is newer than the state.
-        if state.at >= self.archive.info.log_min() {
-            let mut query = Query::all(&self.archive);
-            query.time = Some(state.at);
-            let facts = Inventory::load(&self.archive, &query).await?.facts;
-            let verdict = facts.at(state.at);
-            let mut findings = verdict.findings.iter();
-            if let Some((_, gap)) = findings.find(|(grade, _)| *grade == Grade::Inexact) {
-                return Err(self.inexact(state.at, &doubts::describe(gap)));
+        let (snapshot, facts) = if let Some(state) = state {
+            if state.has_volumes {
+                tracing::warn!("{CONTENTS_NOTICE}");
             }
-        }
-        if state.has_volumes {
-            tracing::warn!("{CONTENTS_NOTICE}");
-        }
-
-        let list = open::list(self.archive.storage(), &state).await?;
-        let head = open::head(self.archive.storage(), &state)?;
-        Ok(Source {
-            folder: state.folder,
-            meta: list.meta,
-            key_id: list.key_id,
-            head: Some(head),
-        })
-    }
-
-    fn inexact(&self, at: Ts, why: &str) -> Failure {
-        let time = time::line(at);
+            (Snapshot::of_state(&state), gaps::of_state(archive, &state))
+        } else {
+            let (at, folder) = self.choose().await?;
+            let mut query = Query::all(archive);
+            query.time = Some(at);
+            let found = Inventory::load(archive, &query).await?;
+            let examined = found.snapshots.into_iter().find(|it| it.folder == folder);
+            (
+                examined.unwrap_or(Snapshot::of_catalog(archive, at, &folder)),
+                found.facts,
+            )
+        };
+        let verdict = facts.judge_from(snapshot.origin(archive), snapshot.at);
+        let Some(why) = verdict.gaps().next().map(doubts::describe) else {
+            return Ok(snapshot);
+        };
+        let time = time::line(snapshot.at);
         let what =
             format!("the snapshot of {time} may differ from the cluster at that time: {why}");
-        Failure::new(Code::LogNotProven, what)
-            .at(&self.archive.info.uri)
+        if verdict.grade == Grade::Unproven
+            && verdict.gaps().all(|gap| gap.cause.change().is_none())
+        {
+            tracing::warn!("{what}");
+            return Ok(snapshot);
+        }
+        Err(Failure::new(Code::LogNotProven, what)
+            .at(&archive.info.uri)
             .effect("nothing was written")
             .action(advice![
                 "choose another snapshot from ",
                 command!["snapshot list", Archive],
                 ", or take one with ",
                 NextCommand::snapshot_create()
-            ])
+            ]))
     }
 
-    /// The copy has no catalog, so its restores could not report a defect.
-    async fn refuse_inexact(&self, folder: &str) -> Result<(), Failure> {
-        let mut query = Query::all(&self.archive);
-        query.time = snapshot_folders::folder_of(folder).map(|(at, _)| at);
-        let inventory = Inventory::load(&self.archive, &query).await?;
-        let Some(snapshot) = inventory
-            .snapshots
-            .iter()
-            .find(|snapshot| snapshot.folder == folder)
-        else {
-            return Ok(());
-        };
-        let verdict = inventory
-            .facts
-            .from_origin(snapshot.origin(&self.archive), snapshot.at);
-        let Some(gap) = verdict.gaps().next() else {
-            return Ok(());
-        };
-        let refusal = self.inexact(snapshot.at, &doubts::describe(gap));
-        if verdict.grade == Grade::Unproven {
-            tracing::warn!("{}", refusal.what);
-            return Ok(());
-        }
-        Err(refusal)
-    }
-
-    /// The folder of the snapshot.
-    async fn choose(&self) -> Result<String, Failure> {
+    /// The time and the folder of the snapshot.
+    async fn choose(&self) -> Result<(Ts, String), Failure> {
         let listed = snapshot_folders::objects(self.archive.storage()).await?;
         let mut all = base::expected(&self.archive, &listed);
         all.retain(|(at, _)| self.archive.closed_at().is_none_or(|end| *at <= end));
         // Of two of one time, the first needs no other folder.
         all.dedup_by_key(|(at, _)| *at);
         all.retain(|(at, _)| self.at.is_none_or(|wanted| *at <= wanted));
-        all.pop().map(|(_, folder)| folder).ok_or_else(|| {
+        all.pop().ok_or_else(|| {
             let when = self
                 .at
                 .map_or(String::new(), |at| format!(" up to {}", time::line(at)));

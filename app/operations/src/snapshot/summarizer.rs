@@ -5,8 +5,10 @@ use std::path::Path;
 
 use bytes::Bytes;
 use pitr_archive::Archive;
+use pitr_archive::snapshots::Snapshot;
 use pitr_failure::restore::restore_failure;
 use pitr_failure::{Code, Failure};
+use pitr_format::Ts;
 use pitr_format::catalog::Catalog;
 use pitr_restore_worker::base::Base;
 use pitr_restore_worker::restore::{summarize, unsummarized};
@@ -90,7 +92,8 @@ impl Summarizer {
     ) -> Result<(), Failure> {
         let position = self.position.take().filter(|(known, _)| *known == folder);
         let from = position.map(|(_, key)| key).unwrap_or_default();
-        let next = match timeline.open_snapshot(&folder).await {
+        let snapshot = Snapshot::of_catalog(timeline.archive(), Ts::ZERO, &folder);
+        let next = match timeline.open_snapshot(&snapshot).await {
             Ok(snapshot) => extend(timeline, &snapshot, &from, max_bytes, temp_dir).await?,
             // It was deleted meanwhile, or its list is damaged, which `status` reports.
             Err(failure) if matches!(failure.code, Code::NoBackupMeta | Code::NotASnapshot) => None,

@@ -3,25 +3,23 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use pitr_archive::encryption::write_keys;
 use pitr_archive::lineage::History;
+use pitr_archive::snapshots::Snapshot;
 use pitr_failure::{Code, Failure};
-use pitr_format::Ts;
 use pitr_format::catalog::digest;
 use pitr_format::cipher::DataKey;
 use pitr_format::object_name::SNAPSHOT_HEAD;
-use pitr_format::snapshot_meta::SnapshotMeta;
 use pitr_foundation::{json, time};
 use pitr_restore_worker::Progress;
 use pitr_timeline::snapshot_folders::{self, list_path};
 use pitr_timeline::snapshot_head::Head;
-use pitr_timeline::states::{Index, State, damage, new_folder, open, store};
+use pitr_timeline::states::{Index, State, damage, new_folder, record, store};
 use pitr_timeline::{CheckedState, LogSource, Timeline, When, summary};
 
 use super::files::{self, Shareable, StateFiles};
-use super::labels::{NewState, has_name, store_changed_records};
-use crate::snapshot::derived_snapshot::refuse_unproven;
-use crate::verification::long_term::{StateReader, no_progress};
+use super::labels::{NewState, has_name};
+use crate::snapshot::derived_snapshot::{new_files, refuse_unproven};
+use crate::verification::snapshots::SnapshotReader;
 
 /// A truncation can remove the state on which an attempt relies.
 const ATTEMPTS: usize = 3;
@@ -80,7 +78,7 @@ impl Creation<'_> {
                 None => return Ok(None),
             },
         };
-        store_changed_records(archive, &before, &after).await;
+        record::update_all(archive, &after).await;
         Ok(after.state(&folder).cloned())
     }
 
@@ -97,6 +95,7 @@ impl Creation<'_> {
     async fn reuse_or_write(&self, index: &Index) -> Result<Option<(String, Index)>, Failure> {
         let source = LogSource::at(self.timeline.clone(), When::at(self.new.at));
         let mut plan = source.open().await?;
+        plan.review_schema_changes(self.temp_dir).await;
         self.require_exact(&plan)?;
         let candidates = self.usable_states(index);
         if let Some(state) = candidates.first().filter(|it| it.at == self.new.at) {
@@ -135,16 +134,14 @@ impl Creation<'_> {
     }
 
     fn require_exact(&self, plan: &CheckedState) -> Result<(), Failure> {
-        if plan.long_term().is_some() && plan.is_exact() {
-            return Ok(());
-        }
         refuse_unproven(plan).map_err(|failure| failure.effect(self.not_created()))
     }
 
     /// The sound states of this history, nearest first.
     fn usable_states<'i>(&self, index: &'i Index) -> Vec<&'i State> {
         let mut states: Vec<_> = index.states.iter().collect();
-        states.retain(|state| state.is_sound() && !state.is_discarded(self.timeline.archive()));
+        let archive = self.timeline.archive();
+        states.retain(|state| state.is_sound() && !state.is_discarded(archive));
         states.sort_by_key(|state| state.at.get().abs_diff(self.new.at.get()));
         states
     }
@@ -152,20 +149,12 @@ impl Creation<'_> {
     /// Returns `None` if the state turns out to be damaged.
     async fn reuse(&self, state: &State) -> Result<Option<(String, Index)>, Failure> {
         let storage = self.timeline.storage();
-        let mut reader = StateReader::new(self.timeline, self.temp_dir, 0, &no_progress);
-        let (_, checked) = reader.read(state).await?;
-        if !checked.problems.is_empty() {
-            damage::record(storage, &checked.problems).await?;
+        let states = [state.clone()];
+        let found = super::verify(self.timeline, &states, self.temp_dir, time::local_now()).await?;
+        if !found.is_empty() {
             return Ok(None);
         }
-
-        let now = time::local_now();
-        let label = |index: &mut Index| {
-            if let Some(state) = index.state_mut(&state.folder) {
-                state.verified = now;
-            }
-            self.new.label(index, &state.folder)
-        };
+        let label = |index: &mut Index| self.new.label(index, &state.folder);
         let index = store::update(storage, label).await?;
         Ok(Some((state.folder.clone(), index)))
     }
@@ -178,10 +167,7 @@ impl Creation<'_> {
         candidates: &[&State],
     ) -> Result<Index, Failure> {
         let storage = self.timeline.storage();
-        let is_encrypted = plan.slices.reads.is_encrypted()
-            || plan.base.as_ref().is_some_and(|it| it.decrypt.is_some());
-        let keys = write_keys(storage.as_ref(), plan.env.clock.as_ref(), is_encrypted).await?;
-        let key = keys.map(|keys| keys.snapshots);
+        let key = new_files::key_for(plan).await?;
 
         let began = time::local_now();
         let begin = |index: &mut Index| {
@@ -190,25 +176,29 @@ impl Creation<'_> {
         };
         store::update(storage, begin).await?;
 
-        let mut reader = StateReader::new(self.timeline, self.temp_dir, 0, &no_progress);
+        let mut reader = SnapshotReader::new(&plan.env, self.temp_dir);
         let (mut base, mut base_files) = (None, Vec::new());
-        for &candidate in candidates {
-            if has_key(candidate, key.as_ref()) {
-                let (files, checked) = reader.read(candidate).await?;
-                if !checked.problems.is_empty() {
-                    damage::record(storage, &checked.problems).await?;
-                }
-                if checked.files > 0 {
-                    (base, base_files) = (Some(candidate.folder.as_str()), files);
-                    break;
-                }
+        for candidate in candidates.iter().filter(|it| has_key(it, key.as_ref())) {
+            let (files, checked) = match reader
+                .read(self.timeline, &Snapshot::of_state(candidate))
+                .await
+            {
+                // A state that shared its files could not be read either.
+                Err(failure) if failure.code == Code::ObjectArchived => break,
+                read => read?,
+            };
+            if checked.files > 0 {
+                base = Some(candidate.folder.as_str());
+                base_files = files;
+                break;
             }
         }
-
+        let found = Vec::from_iter(std::mem::take(&mut reader.damage));
+        damage::record(storage, &[], &found, began).await?;
         let shareable = Shareable {
             folder: base.unwrap_or_default(),
             files: &base_files,
-            contents: reader.contents(),
+            contents: &reader.recomputed,
         };
         let progress = self.progress.clone();
         let writing = files::write(
@@ -222,8 +212,10 @@ impl Creation<'_> {
         let written = Box::pin(writing).await?;
         let state = self.publish(plan, folder, &written, key.as_ref()).await?;
 
-        let (listed, checked) = reader.read(&state).await?;
-        let problem = match checked.problems.first() {
+        let (listed, checked) = reader
+            .read(self.timeline, &Snapshot::of_state(&state))
+            .await?;
+        let problem = match reader.damage.first() {
             Some(damage) => Some(format!("{}: {}", damage.object, damage.what)),
             None if listed != written.files || checked.values != written.shown.count() => {
                 Some("its file list differs from what was written".to_owned())
@@ -257,25 +249,11 @@ impl Creation<'_> {
         key: Option<&DataKey>,
     ) -> Result<State, Failure> {
         let (storage, at) = (self.timeline.storage(), self.new.at);
-        let Some(logged) = self.timeline.info().backup_meta.as_ref() else {
-            let what = "the archive does not identify its cluster";
-            return Err(Failure::new(Code::UnknownLog, what).at(storage.uri()));
-        };
-
-        let mut head = Head::new(logged.cluster_id, at, self.timeline.ranges());
-        head.proves_r_keys = true;
-        head.made_from = Some(plan.base.as_ref().map_or(Ts::ZERO, |base| base.ts).get());
-        head.key_id = key.map(DataKey::id);
+        let (head, meta) = new_files::metadata(self.timeline, plan, written.files.clone(), key)?;
         let head = json::encode(&head);
         let head_path = format!("{folder}{SNAPSHOT_HEAD}");
         storage.put(&head_path, head.clone().into()).await?;
 
-        let meta = SnapshotMeta {
-            cluster_id: logged.cluster_id,
-            cluster_version: logged.cluster_version.clone(),
-            ts: at,
-            files: written.files.clone(),
-        };
         let written_by = format!("tikv-pitr {}", env!("CARGO_PKG_VERSION"));
         snapshot_folders::publish(storage, folder, &meta, &written_by, key).await?;
         let list = storage.get(&list_path(folder)).await?;
@@ -294,7 +272,10 @@ impl Creation<'_> {
             verified: time::local_now(),
             ..State::default()
         };
-        let published = open::base(self.timeline, &state).await?;
+        let published = self
+            .timeline
+            .open_snapshot(&Snapshot::of_state(&state))
+            .await?;
         summary::store_if_possible(&published, &written.summary).await;
         Ok(state)
     }

@@ -16,7 +16,7 @@ use pitr_format::digest::{RecordDigest, ScanDigest};
 use pitr_format::object_name::snapshot_file;
 use pitr_proto::backup::File;
 use pitr_restore_worker::Progress;
-use pitr_restore_worker::restore::{KnownFiles, RestoreOptions, UnchangedFiles, unsummarized};
+use pitr_restore_worker::restore::{KnownFiles, RestoreOptions, unsummarized};
 use pitr_restore_worker::sst::SstFile;
 use pitr_restore_worker::sst::rocks::RocksSstFactory;
 use pitr_restore_worker::target::{Target, TargetError, TargetRegion};
@@ -79,17 +79,7 @@ pub(super) async fn write(
     let target = NewFiles {
         bounds: Bounds::of(shared.iter().chain(&regions)),
         shared,
-        folder: SnapshotFolder {
-            storage: plan.storage.clone(),
-            folder: folder.to_owned(),
-            run: plan.env.random.uuid(),
-            at: plan.restored,
-            key,
-            env: plan.env.clone(),
-            unchanged: UnchangedFiles::default(),
-            written: Mutex::default(),
-            known: summary::empty(),
-        },
+        folder: SnapshotFolder::new(plan, folder, key),
     };
     let writing = Writing {
         region_bytes: Some(options.batch_bytes),

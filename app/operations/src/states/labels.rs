@@ -7,8 +7,6 @@ use pitr_foundation::time;
 use pitr_timeline::holds;
 use pitr_timeline::states::{Index, Name, Period, State, names};
 
-use crate::verification::long_term::store_record;
-
 /// A state that should exist.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NewState {
@@ -88,16 +86,6 @@ impl NewState {
 
 pub(super) fn has_name(state: &State, name: &str) -> bool {
     state.names.iter().any(|known| known.name == name)
-}
-
-/// Stores the records of the states that are new, or whose names or periods have changed.
-pub(super) async fn store_changed_records(archive: &Archive, before: &Index, after: &Index) {
-    for state in &after.states {
-        let is_same = |old: &State| old.names == state.names && old.periods == state.periods;
-        if !before.state(&state.folder).is_some_and(is_same) {
-            store_record(archive, state).await;
-        }
-    }
 }
 
 #[cfg(test)]

@@ -3,9 +3,9 @@
 //! ```text
 //! create
 //! ├─ Timeline::at     the newest snapshot and the log since then, exact or refused
-//! ├─ StateReader      reads the nearest state, so that only intact files are shared
+//! ├─ SnapshotReader   reads the nearest state, so that only intact files are shared
 //! ├─ files::write     compares the records with those files, and writes the rest
-//! ├─ StateReader      reads the new files back
+//! ├─ SnapshotReader   reads the new files back
 //! └─ Index::commit    only now is it a state
 //! ```
 
@@ -17,14 +17,15 @@ use std::path::Path;
 use std::time::Duration;
 
 use pitr_archive::{Archive, Damage};
-use pitr_failure::Failure;
+use pitr_failure::{Code, Failure, advice, command};
 use pitr_format::Ts;
-use pitr_timeline::Timeline;
-use pitr_timeline::states::{Index, State, store};
+use pitr_foundation::time;
+use pitr_timeline::states::{Index, State, losses, record, store};
+use pitr_timeline::{Timeline, When};
 
 pub use self::creation::create;
 pub use self::labels::NewState;
-use crate::verification::long_term::{self, no_progress};
+use crate::verification::snapshots::SnapshotReader;
 
 const HOUR_MS: u64 = 3_600_000;
 const DAY_MS: u64 = 24 * HOUR_MS;
@@ -39,7 +40,7 @@ pub async fn release(archive: &Archive, name: &str) -> Result<bool, Failure> {
     let storage = archive.storage();
     let before = store::read(storage).await?;
     if !before.states.iter().any(|it| labels::has_name(it, name)) {
-        return Ok(false);
+        return losses::release(archive, &before, name).await;
     }
 
     let remove = |index: &mut Index| {
@@ -49,7 +50,7 @@ pub async fn release(archive: &Archive, name: &str) -> Result<bool, Failure> {
         Ok(())
     };
     let after = store::update(storage, remove).await?;
-    labels::store_changed_records(archive, &before, &after).await;
+    record::update_all(archive, &after).await;
     Ok(true)
 }
 
@@ -66,9 +67,54 @@ pub async fn verify_due(
     now: Ts,
 ) -> Result<Vec<Damage>, Failure> {
     let states = due(&store::read(timeline.storage()).await?, now);
-    let found = Box::pin(long_term::check(timeline, &states, temp_dir, &no_progress)).await?;
-    found.record(timeline, now).await?;
-    Ok(found.damage())
+    let found = verify(timeline, &states, temp_dir, now).await?;
+    record::update_all(timeline.archive(), &store::read(timeline.storage()).await?).await;
+    Ok(found)
+}
+
+/// Reads some states, records the result if the archive can be written, and returns the damaged objects.
+pub async fn verify(
+    timeline: &Timeline,
+    states: &[State],
+    temp_dir: &Path,
+    now: Ts,
+) -> Result<Vec<Damage>, Failure> {
+    let mut reader = SnapshotReader::new(timeline.archive().env(), temp_dir);
+    Box::pin(reader.read_states(timeline, states)).await?;
+    if let Err(failure) = Box::pin(reader.record(timeline, now)).await {
+        tracing::warn!(reason = failure.one_line(), "the result is not recorded");
+    }
+    Ok(reader.damage.into_iter().collect())
+}
+
+/// Fails if a time has a damaged state that a restore would not read, because the log still has that time.
+pub async fn verify_in_log(
+    timeline: &Timeline,
+    when: &When,
+    is_named: bool,
+    temp_dir: &Path,
+) -> Result<(), Failure> {
+    let known = timeline.archive().catalog().long_term.as_ref();
+    if let Some(at) = when.fixed().filter(|at| *at >= timeline.info().log_min())
+        && (is_named || known.is_some_and(|known| known.times.contains(&at.get())))
+        && let Some(state) = pitr_timeline::states::find(timeline, when).await?
+        && let Some(damage) = verify(timeline, &[state], temp_dir, time::local_now())
+            .await?
+            .pop()
+    {
+        let what = format!(
+            "the long-term state of this time is damaged: {}",
+            damage.what
+        );
+        return Err(Failure::new(Code::ArchiveDamaged, what)
+            .at(format!("{} in {}", damage.object, timeline.info().uri))
+            .effect("restores depend on the log, which still has this time")
+            .action(advice![
+                "create the state again with ",
+                command!["keep", "NAME", "--only", "--at {at}", Archive]
+            ]));
+    }
+    Ok(())
 }
 
 /// All states are read together, because they share most of their files.
@@ -81,10 +127,20 @@ fn due(index: &Index, now: Ts) -> Vec<State> {
     let is_due = |state: &State| {
         age(state) >= DUE_AFTER_MS || state.verified.physical_ms() > now.physical_ms() + HOUR_MS
     };
-    let is_any_due = index.states.iter().any(is_due);
+    // One that the last round could not read, as in an archive tier, does not start another round.
+    let newest = index
+        .states
+        .iter()
+        .filter(|it| it.damage.is_none())
+        .map(age)
+        .min();
+    let is_skipped = |state: &State| age(state) >= newest.unwrap_or_default() + DUE_AFTER_MS;
+    let is_any_due = index.states.iter().any(|it| is_due(it) && !is_skipped(it));
 
     let mut states = index.states.clone();
-    states.retain(|state| is_any_due || (state.damage.is_some() && age(state) >= DAY_MS));
+    states.retain(|state| {
+        is_any_due || is_due(state) || (state.damage.is_some() && age(state) >= DAY_MS)
+    });
     states
 }
 

@@ -328,6 +328,7 @@ mod tests {
         tasks[0].job_reports.job_settings = Some(JobSettings {
             host: "alpha".to_owned(),
             retention_seconds: Some(7 * 24 * 3600),
+            ..JobSettings::default()
         });
         let action = Protection::of(&tasks, None).action.to_string();
         assert!(

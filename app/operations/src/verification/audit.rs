@@ -5,9 +5,10 @@
 
 use std::path::Path;
 
+use pitr_archive::Archive;
 use pitr_archive::inventory::Inventory;
 use pitr_archive::verdict::{Cause, Facts, Gap, Origin};
-use pitr_failure::{Exit, Failure};
+use pitr_failure::{Code, Exit, Failure};
 use pitr_format::Ts;
 use pitr_format::catalog::{Catalog, SnapshotEntry, UnloggedKind};
 use pitr_format::finding::{Finding, FindingKind};
@@ -15,7 +16,7 @@ use pitr_foundation::plural::counted;
 use pitr_foundation::time;
 use pitr_timeline::{Timeline, catalog, doubts, findings};
 
-use super::difference::is_explained;
+use super::difference::explanations;
 use super::differing_keys::{Differences, DifferingKeys};
 use super::replayed_state::{compare_keys, has_same_digest};
 
@@ -55,7 +56,7 @@ pub async fn run(
     let Some(snapshot) = next_snapshot(timeline, &inventory, settled) else {
         // Those that are left cannot be used.
         if let Some(newest) = newest_pending(timeline.archive().catalog(), settled) {
-            record(timeline, newest, None).await?;
+            record(timeline, newest, None, false).await?;
         }
         return Ok(None);
     };
@@ -63,15 +64,40 @@ pub async fn run(
         return Ok(None);
     }
 
-    let outcome = match compare(timeline, &inventory.facts, snapshot, temp_dir).await {
+    let outcome = audit(timeline, &inventory.facts, snapshot, temp_dir, false).await?;
+    Ok(Some((snapshot.at, outcome)))
+}
+
+/// Audits a snapshot of the cluster, and records the result.
+pub(crate) async fn audit(
+    timeline: &Timeline,
+    facts: &Facts,
+    snapshot: Origin,
+    temp_dir: &Path,
+    is_for_truncation: bool,
+) -> Result<Outcome, Failure> {
+    let outcome = match compare(timeline, facts, snapshot, temp_dir).await {
         // The reader has recorded the loss, and no retry would get past it.
         Err(failure) if matches!(failure.exit(), Exit::Gap | Exit::Damage) => {
             Outcome::NotCompared(failure.one_line())
         }
         compared => compared?,
     };
-    record(timeline, snapshot.at, Some(&outcome)).await?;
-    Ok(Some((snapshot.at, outcome)))
+    record(timeline, snapshot.at, Some(&outcome), is_for_truncation).await?;
+    Ok(outcome)
+}
+
+/// Records that the cluster equals a restore to `at`, if audits have doubted its log. One that begins with a later snapshot of the
+/// cluster says nothing about the log before that.
+pub(super) async fn confirm_live(archive: &Archive, at: Ts, origin: Option<Origin>) {
+    let audit = archive.catalog().audit;
+    let change = |catalog: &mut Catalog| catalog.audit.confirmed = at.max(catalog.audit.confirmed);
+    if audit.unconfirmed_since().is_some()
+        && origin.is_some_and(|origin| origin.based_on <= audit.examined && audit.examined < at)
+        && let Err(failure) = catalog::record(archive, change).await
+    {
+        tracing::warn!(reason = failure.one_line(), "the log remains unconfirmed");
+    }
 }
 
 fn next_snapshot(timeline: &Timeline, inventory: &Inventory, settled: Ts) -> Option<Origin> {
@@ -97,19 +123,36 @@ fn choose_next(pending: &[Origin], examined: Ts, settled: Ts) -> Option<Origin> 
         .copied()
 }
 
-async fn record(timeline: &Timeline, at: Ts, outcome: Option<&Outcome>) -> Result<(), Failure> {
+async fn record(
+    timeline: &Timeline,
+    at: Ts,
+    outcome: Option<&Outcome>,
+    may_skip: bool,
+) -> Result<(), Failure> {
     // The findings come first, so that an interruption only repeats the comparison.
     if let Some(Outcome::Differs(found)) = outcome {
         findings::record(timeline.archive(), found).await?;
     }
 
     let change = |catalog: &mut Catalog| {
-        catalog.audit.examined = catalog.audit.examined.max(at);
-        if outcome == Some(&Outcome::Confirmed) {
-            catalog.audit.confirmed = catalog.audit.confirmed.max(at);
+        let audit = &mut catalog.audit;
+        match outcome {
+            Some(Outcome::Confirmed) => audit.confirmed = audit.confirmed.max(at),
+            Some(Outcome::Differs(_)) if audit.differed < Some(at.get()) => {
+                let previous = audit.differed.replace(at.get());
+                if previous > Some(audit.confirmed.get()) {
+                    audit.differed_again = audit.differed;
+                }
+            }
+            _ => {}
         }
+        audit.examined = audit.examined.max(at);
     };
-    catalog::record(timeline.archive(), change).await.map(drop)
+    match catalog::record(timeline.archive(), change).await {
+        // The truncation that waits for this result is what makes room.
+        Err(failure) if failure.code == Code::StorageFull && may_skip => Ok(()),
+        recorded => recorded.map(drop),
+    }
 }
 
 async fn compare(
@@ -118,11 +161,14 @@ async fn compare(
     snapshot: Origin,
     temp_dir: &Path,
 ) -> Result<Outcome, Failure> {
-    let Some(previous) = facts.origins().rfind(|origin| origin.at < snapshot.at) else {
+    let Some(mut previous) = facts.origins().rfind(|origin| origin.at < snapshot.at) else {
         return Ok(Outcome::NotCompared("no snapshot precedes it".to_owned()));
     };
-    let verdict = facts.from_origin(previous, snapshot.read_until);
-    let is_range_delete = |gap: &&Gap| is_unlogged(gap, UnloggedKind::RangeDelete);
+    // If the snapshot behind a derived one has expired, a difference would otherwise reach back to the oldest long-term state.
+    let confirmed = timeline.archive().catalog().audit.confirmed;
+    previous.based_on = previous.based_on.max(confirmed.min(previous.at));
+    let verdict = facts.judge_from(previous, snapshot.read_until);
+    let is_range_delete = |gap: &&Gap| gap.cause.is_unlogged(UnloggedKind::RangeDelete);
     if let Some(gap) = verdict.gaps().find(is_range_delete) {
         return Ok(Outcome::NotCompared(doubts::describe(gap)));
     }
@@ -141,30 +187,28 @@ async fn compare(
     Ok(judge(&differences, origins, facts))
 }
 
-fn judge(differences: &Differences, origins: [Origin; 2], mut facts: Facts) -> Outcome {
+fn judge(differences: &Differences, origins: [Origin; 2], facts: Facts) -> Outcome {
     let [previous, snapshot] = origins;
     let is_ingest = |gap: &Gap| {
-        is_unlogged(gap, UnloggedKind::Ingest)
+        gap.cause.is_unlogged(UnloggedKind::Ingest)
             && previous.based_on < gap.up_to
             && gap.after < snapshot.read_until
     };
     let has_ingest = facts.gaps.iter().any(is_ingest);
     let has_new_index = differences.new_index_entries.count() > 0;
-    if has_new_index {
-        // The index accounts for the ingests, so they explain no other key. Imports of rows are recorded with their keys.
-        facts.gaps.retain(|gap| !is_ingest(gap));
-    }
-
     let mut found = findings_of(&differences.unexplained, origins, &facts);
     found.retain(|finding| {
-        let mut facts = facts.clone();
-        facts.gaps.retain(|gap| may_explain(gap, finding, snapshot));
-        !is_explained(
+        let known = explanations(
             &facts,
             previous,
             finding,
             (snapshot.at, snapshot.read_until),
-        )
+        );
+        // The index accounts for the ingests, so they explain no other key. Imports of rows are recorded with their keys.
+        let mut others = known
+            .iter()
+            .filter(|gap| !(has_new_index && is_ingest(gap)));
+        !others.any(|gap| may_explain(gap, finding, snapshot))
     });
     if !found.is_empty() {
         return Outcome::Differs(found);
@@ -180,10 +224,6 @@ fn judge(differences: &Differences, origins: [Origin; 2], mut facts: Facts) -> O
         return Outcome::Confirmed;
     };
     Outcome::NotCompared(reason.to_owned())
-}
-
-fn is_unlogged(gap: &Gap, kind: UnloggedKind) -> bool {
-    matches!(gap.cause, Cause::Unlogged(change) if change.kind == kind)
 }
 
 fn may_explain(gap: &Gap, finding: &Finding, snapshot: Origin) -> bool {
@@ -209,7 +249,7 @@ fn findings_of(
         counted(differing.count(), "key")
     );
 
-    let verdict = facts.from_origin(snapshot, snapshot.read_until);
+    let verdict = facts.judge_from(snapshot, snapshot.read_until);
     let was_blind = verdict
         .gaps()
         .any(|gap| matches!(gap.cause, Cause::Unmonitored(_)));
@@ -229,9 +269,12 @@ fn findings_of(
         } else {
             snapshot.at
         };
-        findings.push(
-            Finding::new(FindingKind::Difference, (from, to), &detail).of_keys(range.bounds()),
-        );
+        // Long-term states before the log need the real time.
+        let earlier = (is_dated && range.first_commit < to).then_some(range.first_commit);
+        for to in earlier.into_iter().chain([to]) {
+            let finding = Finding::new(FindingKind::Difference, (from, to), &detail);
+            findings.push(finding.of_keys(range.bounds()));
+        }
     }
     findings
 }

@@ -1,10 +1,13 @@
 //! `verify data`: every byte of an archive, its snapshots included, against what its metadata says.
 
 use std::path::Path;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
+use pitr_archive::inventory::Inventory;
 use pitr_archive::inventory::checkpoint::lost_end;
 use pitr_archive::inventory::gaps::last_dependent_commit;
 use pitr_archive::open::meta_paths;
+use pitr_archive::snapshots::Snapshot;
 use pitr_archive::verify::{VerifyOptions, VerifyReport, verify_objects_with_progress};
 use pitr_archive::{Archive, ArchiveError, Damage, Env};
 use pitr_failure::{Advice, Code, Failure, NextCommand, advice};
@@ -14,28 +17,25 @@ use pitr_format::cipher::DataKey;
 use pitr_format::object_name::{BACKUP_META, CHECKPOINT_DIR, MetaName, START_PROBE};
 use pitr_foundation::storage::if_exists;
 use pitr_foundation::time;
-use pitr_restore_worker::RestoreOptions;
 use pitr_storage::SharedStorage;
 use pitr_timeline::assessment::{self, Assessment, Content};
 use pitr_timeline::meanwhile::Watch;
 use pitr_timeline::repair::{close_filled_gaps, repair};
-use pitr_timeline::states::folder_of;
 use pitr_timeline::states::recovery::Unindexed;
 use pitr_timeline::states::store::{self, INDEX_DIR};
-use pitr_timeline::{Timeline, base, latest};
+use pitr_timeline::states::{Index, STATES_DIR, folder_of, losses, record};
+use pitr_timeline::{Timeline, base, latest, snapshot_folders};
 
-use super::long_term::{self, StateFindings};
-use super::snapshots::{self, Findings, SnapshotCheck};
+use super::snapshots::{SnapshotCheck, SnapshotReader};
 
 /// What a check is reading.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stage {
     /// The log: the bytes so far, and their total.
     Log(u64, u64),
-    /// The same for the files of snapshots.
+    /// The same for the files of snapshots and long-term states.
     Snapshots(u64, u64),
-    /// The same for the files of long-term states.
-    LongTerm(u64, u64),
+
     /// The metadata, for gaps.
     Metadata,
 }
@@ -91,6 +91,9 @@ fn advice_for(object: &str) -> Advice {
     if object == INDEX_DIR {
         return store::rebuild_advice();
     }
+    if object == STATES_DIR {
+        return losses::advice("TSO");
+    }
     let repair = advice!["recover the object with ", NextCommand::archive_repair()];
     if folder_of(object).is_some() {
         return repair
@@ -138,18 +141,18 @@ pub async fn check_with_key(
         assessment: None,
         lost_checkpoint: None,
     };
-    let of_snapshots = |done, total| progress(Stage::Snapshots(done, total));
+    let total = AtomicU64::new(0);
+    let of_snapshots = |done| progress(Stage::Snapshots(done, total.load(Relaxed)));
+    let mut reader = SnapshotReader::new(&env, temp_dir);
+    reader.needs_key = true;
+    reader.progress = &of_snapshots;
     let archive = match Archive::open(storage.clone(), env.clone()).await {
         Err(error) if is_snapshot(&storage, &error).await => {
-            let options = RestoreOptions::rocks(temp_dir, env);
-            let found = snapshots::check_alone(
-                base::open_alone(&storage, snapshot_key).await?,
-                &options,
-                &of_snapshots,
-            )
-            .await?;
-            (checked.snapshots, checked.found.problems) = (found.snapshots, found.damage);
-            return checked.unless(found.wrong_summary);
+            let base = base::open_alone(&storage, snapshot_key).await?;
+            total.store(base.bytes(), Relaxed);
+            checked.snapshots.push(reader.check(base).await?.1);
+            checked.found.problems.extend(reader.damage);
+            return checked.unless(reader.wrong_summary);
         }
         opened => opened?,
     };
@@ -175,12 +178,7 @@ pub async fn check_with_key(
         }
         opened => opened?,
     };
-    let Findings {
-        snapshots,
-        damage: of_snapshots,
-        wrong_summary,
-    } = snapshots::check_all(&timeline, temp_dir, &of_snapshots).await?;
-    checked.snapshots = snapshots;
+
     let log_until = timeline.info().log_max;
     let mut metas = Vec::new();
     if !checked.found.is_sound() {
@@ -205,42 +203,28 @@ pub async fn check_with_key(
                 .or(log_until)
                 .unwrap_or_default(),
         });
-    let damage = snapshots::damaged_objects(&of_snapshots)
-        .chain(of_log)
-        .collect();
+    let of_log = of_log.collect();
     let is_log_sound = checked.found.is_sound();
-    checked.found.problems.extend(of_snapshots);
-    let of_states = |done, total| progress(Stage::LongTerm(done, total));
-    let states = match store::read(&storage).await {
-        Err(failure) if failure.code == Code::ArchiveDamaged => {
-            let damage = Damage::new(INDEX_DIR, failure.what);
-            checked.found.problems.push(damage);
-            StateFindings::default()
+    let index = Box::pin(check_index(timeline.archive(), &mut checked)).await?;
+    let (archive, listed) = (
+        timeline.archive(),
+        snapshot_folders::objects(&storage).await?,
+    );
+    let bytes: u64 = listed.iter().map(|listed| listed.object.size).sum();
+    total.store(bytes + index.stored_bytes(), Relaxed);
+    let query = timeline.query(timeline.ranges(), None);
+    let inventory = Inventory::load_with(archive, &query, None, &listed).await?;
+    for (at, folder) in base::expected(archive, &listed) {
+        let recorded = Snapshot::of_catalog(archive, at, &folder);
+        let examined = inventory.snapshots.iter().find(|it| it.folder == folder);
+        match reader.read(&timeline, examined.unwrap_or(&recorded)).await {
+            // It was removed on purpose.
+            Err(failure) if failure.code == Code::NoBackupMeta => {}
+            read => checked.snapshots.push(read?.1),
         }
-        index => {
-            let index = index?;
-            if index.is_lost() {
-                let warning = "the index of the long-term states is missing; a verification or truncation that can write to the archive rebuilds it from their records";
-                checked.found.warnings.push(warning.to_owned());
-            }
-            let unindexed = Box::pin(Unindexed::find(&storage, &index)).await?;
-            for folder in unindexed.unidentified {
-                checked.found.warnings.push(format!(
-                    "{folder} may be a long-term state that cannot be restored, because it has neither an entry in the index nor an \
-                     intact record; `archive repair` recovers it from a copy. Do not delete it: other states may share its files"
-                ));
-            }
-            Box::pin(long_term::check(
-                &timeline,
-                &index.states,
-                temp_dir,
-                &of_states,
-            ))
-            .await?
-        }
-    };
-    checked.long_term = states.states();
-    checked.found.problems.extend(states.damage());
+    }
+    checked.long_term = reader.read_states(&timeline, &index.states).await?;
+    checked.found.problems.extend(reader.damage.clone());
     if let Err(damage) = checked.judge() {
         // What a truncation removed meanwhile is neither reported nor recorded as damage.
         let failure = watch.explain(damage).await;
@@ -253,13 +237,13 @@ pub async fn check_with_key(
         .found
         .warnings
         .extend(repair(timeline.archive()).await?);
-    timeline.record_damage(|_| true, damage).await;
+    let is_cleared = |path: &str| reader.damage.iter().all(|it| it.object != path);
+    timeline.record_damage(is_cleared, of_log).await;
     // Verifying needs no write access.
-    if let Err(failure) = Box::pin(states.record(&timeline, time::local_now())).await {
-        tracing::info!(
-            reason = failure.one_line(),
-            "the result for the long-term states is not recorded in the archive"
-        );
+    match Box::pin(reader.record(&timeline, time::local_now())).await {
+        Ok(_) if index.states.is_empty() => {}
+        Ok(_) => record::update_all(archive, &store::read(&storage).await?).await,
+        Err(failure) => tracing::info!(reason = failure.one_line(), "the result is not recorded"),
     }
     if let Some(until) = log_until {
         let damaged = checked
@@ -276,7 +260,36 @@ pub async fn check_with_key(
         )
         .err();
     }
-    checked.unless(wrong_summary.or(states.wrong_summary))
+    checked.unless(reader.wrong_summary)
+}
+
+/// Reads the index of the long-term states, and adds what is wrong with it to the result.
+async fn check_index(archive: &Archive, checked: &mut DataCheck) -> Result<Index, Failure> {
+    let found = &mut checked.found;
+    let index = match store::read(archive.storage()).await {
+        Err(failure) if failure.code == Code::ArchiveDamaged => {
+            found.problems.push(Damage::new(INDEX_DIR, failure.what));
+            return Ok(Index::default());
+        }
+        read => read?,
+    };
+    if let Err(lost) = losses::check(archive, &index) {
+        found.problems.push(Damage::new(STATES_DIR, lost.what));
+    }
+    if index.is_lost() {
+        let warning = "the index of the long-term states is missing; a verification or truncation that can write to the archive rebuilds it from their records";
+        found.warnings.push(warning.to_owned());
+    }
+    for folder in Unindexed::find(archive.storage(), &index)
+        .await?
+        .unidentified
+    {
+        found.warnings.push(format!(
+            "{folder} may be a long-term state that cannot be restored, because it has neither an entry in the index nor an \
+             intact record; `archive repair` recovers it from a copy. Do not delete it: other states may share its files"
+        ));
+    }
+    Ok(index)
 }
 
 /// Proves a log whose objects have all just been read, and leaves the result for `status`.

@@ -6,7 +6,7 @@ use pitr_format::Ts;
 use pitr_format::finding::{Finding, FindingKind};
 use pitr_foundation::cluster::Cluster;
 use pitr_timeline::last_runs::{self, Kind, Outcome};
-use pitr_timeline::{CheckedState, Timeline, findings, lineage};
+use pitr_timeline::{CheckedState, Purpose, Timeline, findings, lineage};
 
 use super::differing_keys::DifferingRange;
 use crate::snapshot::request::require_snapshot;
@@ -37,7 +37,7 @@ pub async fn record(
     now: Ts,
     differing: &[DifferingRange],
 ) -> Result<bool, Failure> {
-    let Some(origin) = state.verdict().and_then(|verdict| verdict.origin) else {
+    let Some(origin) = state.trust(Purpose::Keys).origin else {
         return Ok(false);
     };
     let compared = state.restored;
@@ -66,7 +66,7 @@ pub async fn record(
                 .push(Finding::new(FindingKind::Difference, times, DETAIL).of_keys(range.bounds()));
         }
     }
-    found.retain(|finding| !is_explained(&facts, origin, finding, (compared, now)));
+    found.retain(|finding| explanations(&facts, origin, finding, (compared, now)).is_empty());
     if found.is_empty() {
         return Ok(false);
     }
@@ -75,15 +75,15 @@ pub async fn record(
     Ok(true)
 }
 
-/// Returns whether a recorded change accounts for a difference at the time `compared`, in data that was read until `read_until`.
-pub(super) fn is_explained(
+/// Returns the recorded changes that can account for a difference at the time `compared`, in data that was read until `read_until`.
+pub(super) fn explanations(
     facts: &Facts,
     origin: Origin,
     finding: &Finding,
     (compared, read_until): (Ts, Ts),
-) -> bool {
+) -> Vec<Gap> {
     let keys = finding.keys();
-    let is_explanation = |gap: &Gap| match gap.cause {
+    let is_explanation = |gap: &&Gap| match gap.cause {
         // Range deletes and ingests also change what the cluster shows of earlier times.
         Cause::Unlogged(_) | Cause::Imported => true,
         Cause::Diverged(_) => {
@@ -92,8 +92,6 @@ pub(super) fn is_explained(
         _ => false,
     };
     let facts = facts.clone().for_keys(vec![keys.clone()]);
-    facts
-        .from_origin(origin, read_until)
-        .gaps()
-        .any(is_explanation)
+    let verdict = facts.judge_from(origin, read_until);
+    verdict.gaps().filter(is_explanation).cloned().collect()
 }

@@ -15,7 +15,6 @@ pub mod data;
 pub mod difference;
 pub mod differing_keys;
 mod live_cluster;
-pub(crate) mod long_term;
 pub mod lost_meta;
 mod partition_checks;
 pub(crate) mod replayed_state;
@@ -32,6 +31,10 @@ use parking_lot::Mutex;
 use pitr_archive::Archive;
 use pitr_format::Ts;
 use pitr_restore_worker::Progress;
+use pitr_timeline::completeness::{LOST_META, Verdict};
+use pitr_timeline::{
+    Begin, CheckedState, KeySelection, LogSource, Purpose, Timeline, last_runs, lineage,
+};
 use schemars::JsonSchema;
 use serde::Serialize;
 use uuid::Uuid;
@@ -41,12 +44,10 @@ pub use live_cluster::Live;
 use pitr_failure::{Advice, Code, Exit, Failure, advice, command};
 use pitr_foundation::cluster::{Cluster, gc_holds};
 use pitr_foundation::time;
-use pitr_timeline::completeness::Verdict;
 use pitr_timeline::last_runs::{Kind, LastRun};
 use pitr_timeline::recovery_window::ArchiveFacts;
 use pitr_timeline::restore_time::ReadAmounts;
 use pitr_timeline::time_gate::{CLOCK_TOLERANCE, Limit, wait_for_clock};
-use pitr_timeline::{Begin, CheckedState, KeySelection, LogSource, Timeline, last_runs, lineage};
 use scratch_restore::ScratchRestore;
 
 /// How long GC is held after the last renewal.
@@ -96,6 +97,9 @@ pub async fn run(
         opened => opened?,
     };
     let (restored, mut read) = (plan.restored, ReadAmounts::of(&plan));
+    let origin = plan.trust(Purpose::Keys).origin;
+    // The result for a long-term state says nothing about the log.
+    let is_of_log = plan.long_term().is_none() && matches!(source.keys, KeySelection::Logged);
     let differing = Mutex::default();
     let checked = loop {
         match live {
@@ -140,7 +144,15 @@ pub async fn run(
     };
     let keys = checked.as_ref().map(|verified| verified.keys);
     let run = LastRun::of(kind, restored, read, took, keys);
-    if let Some(run) = run.filter(|_| matches!(source.keys, KeySelection::Logged)) {
+    if let Some(run) = run.filter(|_| is_of_log) {
+        if live.is_some() && checked.is_ok() {
+            Box::pin(audit::confirm_live(
+                source.timeline.archive(),
+                restored,
+                origin,
+            ))
+            .await;
+        }
         last_runs::keep(source.timeline.storage(), &run).await;
     }
     Ok(Verified {
@@ -201,19 +213,17 @@ async fn check(
         None => running.await?,
     };
     if live.is_none()
-        && let Some(missing) = plan.known_missing_changes()
+        && let Err(wrong) = plan.trust(Purpose::Keys).require()
     {
-        return Err(missing
+        if wrong.code == Code::TidbNotVerified || wrong.what.starts_with(LOST_META) {
+            return Err(wrong.effect("a restore to this point in time may differ from the cluster"));
+        }
+        return Err(wrong
             .effect("a restore to this point in time would differ from the cluster")
             .action(advice![
                 command!["gaps", Archive],
                 " shows the times that can be restored"
             ]));
-    }
-    if live.is_none()
-        && let Some(lost) = plan.lost_meta()
-    {
-        return Err(lost.effect("a restore to this point in time may differ from the cluster"));
     }
     // `verify restore` may have drawn a time before the first write, which is no failure.
     if live.is_some_and(|live| !live.is_audit()) && report.expected_scan.count() == 0 {

@@ -1,26 +1,27 @@
-//! Reads snapshots completely, and compares each file with its SHA-256, its counts, its checksum and its summary.
+//! Reads snapshots of any kind completely, and compares each file with its SHA-256, its counts, its checksum and its summary.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::path::Path;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::StreamExt;
+use futures::future::try_join_all;
 use pitr_archive::fetch::FetchError;
-use pitr_archive::inventory::Inventory;
+use pitr_archive::snapshots::Snapshot;
 use pitr_archive::stored::{Discard, StoredObject};
-use pitr_archive::{Archive, Damage};
+use pitr_archive::{Damage, Env};
 use pitr_failure::restore::restore_failure;
 use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
-use pitr_format::catalog::DamagedObject;
 use pitr_format::object_name::snapshot_file;
 use pitr_foundation::time;
 use pitr_proto::backup::File;
 use pitr_restore_worker::base::Base;
-use pitr_restore_worker::restore::{BaseCheck, KnownFiles, check_base, summarize, unsummarized};
+use pitr_restore_worker::restore::{KnownFiles, check_base, summarize, unsummarized};
 use pitr_restore_worker::{RestoreError, RestoreOptions};
-use pitr_timeline::base::SnapshotState;
-use pitr_timeline::snapshot_folders::{self, list_path};
+use pitr_timeline::snapshot_folders::list_path;
+use pitr_timeline::states::{State, store};
 use pitr_timeline::{Timeline, base, summary};
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -30,9 +31,6 @@ const REGIONS_PER_REPORT: usize = 32;
 /// Regions that are summarized at the same time, each with one file on the disk.
 const SUMMARIZED_AT_ONCE: usize = 4;
 const WRONG_SUMMARY: &str = "the summary of a snapshot differs from its files";
-
-/// Gets the bytes that were checked so far, and their total.
-pub(crate) type Progress<'a> = &'a (dyn Fn(u64, u64) + Sync);
 
 /// What a check of every byte of a snapshot found.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
@@ -50,260 +48,196 @@ pub struct SnapshotCheck {
 }
 
 impl SnapshotCheck {
-    pub(super) fn of(at: Ts, checked: &BaseCheck) -> Self {
+    fn of(at: Ts, intact: &[&File], is_whole: bool) -> Self {
         SnapshotCheck {
             at: time::show(at),
-            files: checked.files,
-            values: checked.values,
-            stored_bytes: checked.bytes,
-            is_whole: checked.problems.is_empty(),
+            files: intact.len() as u64,
+            values: intact.iter().map(|file| file.total_kvs).sum(),
+            stored_bytes: intact.iter().map(|file| file.size).sum(),
+            is_whole,
         }
     }
 }
 
-/// What the check of some snapshots found.
-pub(super) struct Findings {
-    pub snapshots: Vec<SnapshotCheck>,
-    pub damage: Vec<Damage>,
+/// Reads snapshots, and a file that several share only once.
+pub(crate) struct SnapshotReader<'a> {
+    options: RestoreOptions,
+    /// What is wrong with each file, by path and SHA-256.
+    results: HashMap<(String, Bytes), Option<Damage>>,
+    /// The long-term states that were read.
+    states: Vec<Arc<State>>,
+    bytes: u64,
+    /// Gets the bytes that were read so far.
+    pub progress: &'a (dyn Fn(u64) + Sync),
+    /// Whether summaries are computed and compared, which means hashing every record.
+    pub summarizes: bool,
+    /// Whether a missing key is an error. Otherwise, as in a copy, only the SHA-256 of each encrypted file is compared.
+    pub needs_key: bool,
+    /// The summary of the intact files. A snapshot without a stored summary may share its files with one that has it.
+    pub recomputed: KnownFiles,
+    /// The damaged objects.
+    pub damage: BTreeSet<Damage>,
     /// A summary that differs from its files. It was removed if the storage allows that.
     pub wrong_summary: Option<Failure>,
 }
 
-/// Checks every snapshot that an archive should have. A file to which several refer is read once.
-pub(super) async fn check_all(
-    timeline: &Timeline,
-    temp_dir: &Path,
-    progress: Progress<'_>,
-) -> Result<Findings, Failure> {
-    let archive = timeline.archive();
-    let options = RestoreOptions::rocks(temp_dir, archive.env().clone());
-    let (mut snapshots, mut damage) = (Vec::new(), Vec::new());
-    let listed = snapshot_folders::objects(archive.storage()).await?;
-    let mut read = FilesRead::new(
-        listed.iter().map(|listed| listed.object.size).sum(),
-        progress,
-    );
-    let query = timeline.query(timeline.ranges(), None);
-    let examined = Inventory::load_with(archive, &query, None, &listed)
-        .await?
-        .snapshots;
-    for (at, folder) in base::expected(archive, &listed) {
-        let broken = |object: String, what: &str| BaseCheck {
-            problems: vec![Damage::new(object, what)],
-            ..BaseCheck::default()
-        };
-        let state = examined
-            .iter()
-            .find(|snapshot| snapshot.folder == folder)
-            .map(|snapshot| &snapshot.state);
-        let checked = match (timeline.open_snapshot(&folder).await, state) {
-            (Err(failure), Some(SnapshotState::Damaged(_)))
-                if failure.code == Code::NoBackupMeta =>
-            {
-                broken(
-                    list_path(&folder),
-                    "the object is missing. If the snapshot was removed on purpose, truncate the log up to the next one",
-                )
-            }
-            // It was removed on purpose.
-            (Err(failure), _) if failure.code == Code::NoBackupMeta => continue,
-            (Err(failure), _) if failure.code == Code::NotASnapshot => {
-                broken(list_path(&folder), &failure.what)
-            }
-            (opened, _) => read.check(opened?, &options).await?,
-        };
-        snapshots.push(SnapshotCheck::of(at, &checked));
-        damage.extend(checked.problems);
-    }
-    damage.sort();
-    damage.dedup();
-    Ok(Findings {
-        snapshots,
-        damage,
-        wrong_summary: read.wrong_summary,
-    })
-}
-
-/// Checks a snapshot that lies in a storage of its own.
-pub(super) async fn check_alone(
-    base: Base,
-    options: &RestoreOptions,
-    progress: Progress<'_>,
-) -> Result<Findings, Failure> {
-    let (at, mut read) = (base.ts, FilesRead::new(base.bytes(), progress));
-    let checked = read.check(base, options).await?;
-    Ok(Findings {
-        snapshots: vec![SnapshotCheck::of(at, &checked)],
-        damage: checked.problems,
-        wrong_summary: read.wrong_summary,
-    })
-}
-
-/// Checks one snapshot of an archive, and records the result. Returns the first damage. Without the key of an encrypted one, as in the
-/// retention of a copy, only the SHA-256 of each file is compared.
-pub(crate) async fn check_one(
-    timeline: &Timeline,
-    folder: &str,
-    temp_dir: &Path,
-) -> Result<Option<Damage>, Failure> {
-    let (archive, env) = (timeline.archive(), timeline.archive().env());
-    let (listed, _) = base::open_list(archive, folder).await?;
-    let paths: HashSet<_> = listed
-        .files
-        .iter()
-        .map(|file| listed.path_of(file))
-        .collect();
-    let mut damage = Vec::new();
-    if listed.is_locked() && archive.storage().keys().is_none() {
-        for file in &listed.files {
-            damage.extend(compare_sha256(archive, folder, file).await?);
-        }
-    } else {
-        drop(listed);
-        // Summaries are left to `verify data`: comparing one means hashing every record.
-        let snapshot = timeline.open_snapshot(folder).await?;
-        let options = RestoreOptions::rocks(temp_dir, env.clone());
-        damage = check_base(&snapshot, &options)
-            .await
-            .map_err(|error| restore_failure(&error, false, 0))?
-            .problems;
-    }
-    let found = damaged_objects(&damage).collect();
-    timeline
-        .record_damage(|object| paths.contains(object), found)
-        .await;
-    Ok(damage.into_iter().next())
-}
-
-async fn compare_sha256(
-    archive: &Archive,
-    folder: &str,
-    file: &File,
-) -> Result<Option<Damage>, Failure> {
-    match StoredObject::of_snapshot_file(folder, file)
-        .read(archive.storage().as_ref(), archive.env(), &mut Discard)
-        .await
-    {
-        Ok(()) => Ok(None),
-        Err(FetchError::Damage(found)) => Ok(Some(found)),
-        Err(error) => Err(error.into()),
-    }
-}
-
-/// Damage in snapshots as the catalog records it.
-pub(super) fn damaged_objects(damage: &[Damage]) -> impl Iterator<Item = DamagedObject> {
-    damage.iter().map(|damage| DamagedObject {
-        object: damage.object.clone(),
-        what: damage.what.clone(),
-        log_until: Ts::ZERO,
-    })
-}
-
-/// The files that were checked.
-pub(super) struct FilesRead<'a> {
-    /// What is wrong with each, by path and SHA-256.
-    results: HashMap<(String, Bytes), Option<Damage>>,
-    /// The summary of the intact ones. A snapshot without a stored summary may share its files with one that has it.
-    pub recomputed: KnownFiles,
-    pub wrong_summary: Option<Failure>,
-    bytes: u64,
-    total_bytes: u64,
-    progress: Progress<'a>,
-}
-
-impl<'a> FilesRead<'a> {
-    pub fn new(total_bytes: u64, progress: Progress<'a>) -> Self {
-        FilesRead {
+impl SnapshotReader<'_> {
+    pub fn new(env: &Env, temp_dir: &Path) -> Self {
+        SnapshotReader {
+            options: RestoreOptions::rocks(temp_dir, env.clone()),
             results: HashMap::new(),
-            recomputed: summary::empty(),
-            wrong_summary: None,
+            states: Vec::new(),
             bytes: 0,
-            total_bytes,
-            progress,
+            progress: &|_| (),
+            summarizes: true,
+            needs_key: false,
+            recomputed: summary::empty(),
+            damage: BTreeSet::new(),
+            wrong_summary: None,
         }
     }
 
-    /// Checks a snapshot, without reading these files again.
-    pub async fn check(
+    /// Checks a snapshot of an archive, and returns its files with the result.
+    pub async fn read(
         &mut self,
-        mut base: Base,
-        options: &RestoreOptions,
-    ) -> Result<BaseCheck, Failure> {
+        timeline: &Timeline,
+        snapshot: &Snapshot,
+    ) -> Result<(Vec<File>, SnapshotCheck), Failure> {
+        let storage = timeline.storage();
+        let opened = if self.needs_key || storage.keys().is_some() {
+            timeline.open_snapshot(snapshot).await
+        } else {
+            let list = base::read_list(storage, snapshot).await;
+            list.map(|list| {
+                Base::of_list(
+                    storage,
+                    &snapshot.folder,
+                    list,
+                    None,
+                    timeline.tables.clone(),
+                )
+            })
+        };
+        let is_damage = |code| match code {
+            Code::NoBackupMeta => snapshot.damage().is_some(),
+            other => matches!(other, Code::NotASnapshot | Code::ArchiveDamaged),
+        };
+        let checked = match opened {
+            Err(failure) if is_damage(failure.code) => {
+                let missing = snapshot
+                    .damage()
+                    .filter(|_| failure.code == Code::NoBackupMeta);
+                self.damage.insert(Damage::new(
+                    list_path(&snapshot.folder),
+                    missing.unwrap_or(&failure.what),
+                ));
+                (Vec::new(), SnapshotCheck::of(snapshot.at, &[], false))
+            }
+            opened => Box::pin(self.check(opened?)).await?,
+        };
+        self.states.extend(snapshot.long_term.clone());
+        Ok(checked)
+    }
+
+    /// Checks long-term states. It leaves out those in an archive tier, and those that a truncation removes meanwhile.
+    pub async fn read_states(
+        &mut self,
+        timeline: &Timeline,
+        states: &[State],
+    ) -> Result<Vec<SnapshotCheck>, Failure> {
+        let mut checks = Vec::new();
+        for state in states {
+            let before = self.damage.clone();
+            match self.read(timeline, &Snapshot::of_state(state)).await {
+                Ok((_, check))
+                    if check.is_whole || store::contains(timeline.storage(), state).await? =>
+                {
+                    checks.push(check)
+                }
+                Ok(_) => self.damage = before,
+                Err(failure) if failure.code == Code::ObjectArchived => {
+                    let at = time::line(state.at);
+                    tracing::warn!(
+                        at,
+                        "a long-term state is in an archive tier, and was not verified"
+                    );
+                }
+                Err(failure) => return Err(failure),
+            }
+        }
+        Ok(checks)
+    }
+
+    /// Records in the archive what is damaged, and what is intact again. Returns the former.
+    pub async fn record(&self, timeline: &Timeline, now: Ts) -> Result<Vec<Damage>, Failure> {
+        let paths: HashSet<_> = self.results.keys().map(|(path, _)| path.as_str()).collect();
+        let found: Vec<_> = self.damage.iter().cloned().collect();
+        timeline
+            .record_check(|path| paths.contains(path), &self.states, &found, now)
+            .await?;
+        Ok(found)
+    }
+
+    /// Checks the files of an opened snapshot.
+    pub async fn check(&mut self, mut base: Base) -> Result<(Vec<File>, SnapshotCheck), Failure> {
+        let is_locked = base.is_locked();
         let files = std::mem::take(&mut base.files);
         let mut unread = files.clone();
         unread.retain(|file| !self.results.contains_key(&file_id(&base.folder, file)));
-        let stored = summary::read(&base).await;
         for regions in unsummarized(&unread, &summary::empty()).chunks(REGIONS_PER_REPORT) {
-            (self.progress)(self.bytes, self.total_bytes);
+            (self.progress)(self.bytes);
             let batch = regions.concat();
-            base.files = self.recompute(&base, regions, options).await?;
-            let checking = check_base(&base, options).await;
-            let problems = checking
-                .map_err(|error| restore_failure(&error, false, 0))?
-                .problems;
+            let mut problems = if is_locked {
+                self.compare_sha256(&base, &batch).await?
+            } else {
+                base.files = if self.summarizes {
+                    self.recompute(&base, regions).await?
+                } else {
+                    batch.clone()
+                };
+                let checked = check_base(&base, &self.options).await;
+                checked
+                    .map_err(|error| restore_failure(&error, false, 0))?
+                    .problems
+            };
+            problems.extend(lengthened(&base, &batch).await?);
             for file in &batch {
-                let path = base.path_of(file);
-                let damage = problems.iter().find(|damage| damage.object == path);
-                self.results
-                    .insert(file_id(&base.folder, file), damage.cloned());
+                let id = file_id(&base.folder, file);
+                let damage = problems.iter().find(|damage| damage.object == id.0);
+                self.results.insert(id, damage.cloned());
+                self.bytes += file.size;
             }
-            self.bytes += batch.iter().map(|file| file.size).sum::<u64>();
         }
-        if stored.contradicts(&self.recomputed) {
+        if self.summarizes && !is_locked && summary::read(&base).await.contradicts(&self.recomputed)
+        {
             tracing::warn!(folder = base.folder, "{WRONG_SUMMARY}");
             summary::remove(&base).await;
             self.wrong_summary = Some(wrong_summary(&base));
         }
-        Ok(self.result_of(&base.folder, &files))
+        let damage_of = |file: &File| self.results[&file_id(&base.folder, file)].clone();
+        self.damage.extend(files.iter().filter_map(damage_of));
+        let intact: Vec<_> = files.iter().filter(|it| damage_of(it).is_none()).collect();
+        let check = SnapshotCheck::of(base.ts, &intact, intact.len() == files.len());
+        Ok((files, check))
     }
 
-    /// Like [`FilesRead::check`], for encrypted files whose key is not available.
-    pub async fn check_sha256(
-        &mut self,
-        archive: &Archive,
-        folder: &str,
-        files: &[File],
-    ) -> Result<BaseCheck, Failure> {
+    async fn compare_sha256(&self, base: &Base, files: &[File]) -> Result<Vec<Damage>, Failure> {
+        let (storage, mut found) = (base.storage.as_ref(), Vec::new());
         for file in files {
-            let id = file_id(folder, file);
-            if self.results.contains_key(&id) {
-                continue;
-            }
-            (self.progress)(self.bytes, self.total_bytes);
-            let damage = compare_sha256(archive, folder, file).await?;
-            self.results.insert(id, damage);
-            self.bytes += file.size;
-        }
-        Ok(self.result_of(folder, files))
-    }
-
-    /// Adds up the results of files that were all checked.
-    fn result_of(&self, folder: &str, files: &[File]) -> BaseCheck {
-        let mut found = BaseCheck::default();
-        for file in files {
-            match &self.results[&file_id(folder, file)] {
-                Some(damage) => found.problems.push(damage.clone()),
-                None => {
-                    found.files += 1;
-                    found.values += file.total_kvs;
-                    found.bytes += file.size;
-                }
+            let object = StoredObject::of_snapshot_file(&base.folder, file);
+            match object.read(storage, &self.options.env, &mut Discard).await {
+                Err(FetchError::Damage(damage)) => found.push(damage),
+                read => read?,
             }
         }
-        found.problems.sort();
-        found
+        Ok(found)
     }
 
     /// Checks and summarizes the files of regions. Returns those of the regions with damage, which have to be checked one by one.
-    async fn recompute(
-        &self,
-        base: &Base,
-        regions: &[Vec<File>],
-        options: &RestoreOptions,
-    ) -> Result<Vec<File>, Failure> {
+    async fn recompute(&self, base: &Base, regions: &[Vec<File>]) -> Result<Vec<File>, Failure> {
         let checks: Vec<_> = regions
             .iter()
-            .map(|files| summarize(base, files, &self.recomputed, options))
+            .map(|files| summarize(base, files, &self.recomputed, &self.options))
             .collect();
         let mut checks = futures::stream::iter(checks).buffered(SUMMARIZED_AT_ONCE);
         let mut suspects = Vec::new();
@@ -316,6 +250,18 @@ impl<'a> FilesRead<'a> {
         }
         Ok(suspects)
     }
+}
+
+/// Our readers ignore appended bytes, but a store that fetches the file does not.
+async fn lengthened(base: &Base, files: &[File]) -> Result<Vec<Damage>, Failure> {
+    let paths: Vec<_> = files.iter().map(|file| base.path_of(file)).collect();
+    let found = try_join_all(paths.iter().map(|path| base.storage.head(path))).await?;
+    let longer = files.iter().zip(found).filter_map(|(file, found)| {
+        let found = found.filter(|found| file.size > 0 && found.size > file.size)?;
+        let what = format!("it has {} bytes instead of {}", found.size, file.size);
+        Some(Damage::new(base.path_of(file), what))
+    });
+    Ok(longer.collect())
 }
 
 fn file_id(folder: &str, file: &File) -> (String, Bytes) {

@@ -6,7 +6,9 @@ use pitr_failure::{Failure, advice, command};
 use pitr_format::Ts;
 use pitr_foundation::cluster::raw_keys::{self, RawKeys};
 use pitr_foundation::{ranges, time};
-use pitr_timeline::{Begin, KeySelection, Policy, RequestedTime, Timeline, Warning, When, base};
+use pitr_timeline::{
+    Begin, KeySelection, Policy, Purpose, RequestedTime, Timeline, Warning, When, base,
+};
 use tokio::time::timeout;
 
 use super::reach::Obstacle;
@@ -295,7 +297,7 @@ impl Promoter<'_> {
                     if self.has_keys(ranges::prefix_range(b"r")).await? {
                         restored.volumes().note_r_key();
                     }
-                    match restored.missing_changes() {
+                    match restored.trust(Purpose::Keys).require().err() {
                         Some(missing) if !self.options.accept_doubts => {
                             return Ok(Some(Obstacle::Inexact(missing.what)));
                         }
@@ -305,7 +307,7 @@ impl Promoter<'_> {
                         None => {}
                     }
                 }
-                Ok(restored.warnings().to_vec())
+                Ok(restored.warnings())
             }
             Ok(Ok(Err(why))) => Err(why),
             Ok(Err(failure)) => Err(failure.one_line()),

@@ -114,7 +114,7 @@ impl Promoter<'_> {
         }))
     }
 
-    /// Whether a reload takes changes after the position from a sorted part, which does not share the damage of their log file.
+    /// Whether a reload takes changes after the position from a sorted part or a long-term state, which do not share the damage of their log file.
     async fn reload_reads_later_part(&self, timeline: &Timeline, at: Ts) -> Result<bool, Failure> {
         let Ok(wanted) = plan::restored_state(timeline, &When::at(at), Begin::Newest).await? else {
             return Ok(false);
@@ -125,7 +125,7 @@ impl Promoter<'_> {
             .reads
             .iter()
             .filter_map(|read| SortedPartName::parse(&read.object));
-        Ok(parts.any(|part| Some(part.until) > position))
+        Ok(wanted.long_term().is_some() || parts.any(|part| Some(part.until) > position))
     }
 
     /// Takes the steps of a follower, without a new pass over all keys.

@@ -18,7 +18,7 @@ use pitr_restore::target::{ClusterTarget, TargetOptions};
 use pitr_restore::{Job, Options, TargetCluster, checks};
 use pitr_restore_worker::sst::SstFile;
 use pitr_restore_worker::target::{Target, TargetError, TargetRegion};
-use pitr_timeline::{LogSource, Timeline, When};
+use pitr_timeline::{LogSource, Purpose, Timeline, When};
 
 use super::in_flight::InFlight;
 use crate::cluster::{Import, LoadOptions, Loaded};
@@ -53,7 +53,7 @@ pub(super) async fn restore(
         Err(failure) if failure.code == Code::NothingToRestore => return Ok(None),
         restored => restored?,
     };
-    let missing = restored.plan.known_missing_changes();
+    let missing = restored.plan.trust(Purpose::Standby).require().err();
     let problem = reason_to_reload(restored.problem.clone(), missing);
     Ok(Some(Loaded {
         keys: restored.log_report().map_or(0, |report| report.keys),

@@ -264,7 +264,7 @@ async fn log_bounds(source: &LogSource, needs_starts: bool) -> Result<Bounds, Fa
         let refused: Vec<_> = facts
             .origins()
             .skip(1)
-            .filter(|origin| facts.from_origin(*origin, end).grade == Grade::Refused)
+            .filter(|origin| facts.judge_from(*origin, end).grade == Grade::Refused)
             .map(|origin| origin.at)
             .collect();
         bounds.starts.retain(|start| !refused.contains(start));

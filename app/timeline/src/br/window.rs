@@ -1,9 +1,11 @@
 //! The points in time that `br restore point` restores correctly. BR does not know the gaps of an archive, and reports success across them.
 
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
-use pitr_archive::verdict::{Cause, Facts, Gap, Origin};
+use pitr_archive::Archive;
+use pitr_archive::snapshots::Snapshot;
+use pitr_archive::verdict::{Facts, Grade, Purpose};
 use pitr_failure::{Advice, Failure, advice, command};
-use pitr_format::catalog::{UnloggedChange, UnloggedKind};
+use pitr_format::catalog::UnloggedKind;
 use pitr_format::{EncodedRange, Ts, tidb_keys};
 use pitr_foundation::ranges;
 use pitr_foundation::storage::quoted;
@@ -16,8 +18,6 @@ use crate::recovery_window::in_words;
 use crate::{Timeline, doubts};
 
 const IN_PATH: &AsciiSet = &CONTROLS.add(b' ').add(b'%').add(b'?').add(b'#');
-/// An ingest that comes later after a schema change is not taken for the build of an index.
-const MAX_INDEX_BUILD_MS: u64 = 24 * 60 * 60 * 1000;
 const NEW_BACKUP: &str = "run `br backup full` into a new folder below `br-backups`";
 
 /// What `br restore point` can restore.
@@ -90,18 +90,18 @@ impl BrWindow {
                 "start a log of all keys",
             )));
         }
-        let lacks_only_ddl = facts
-            .present()
-            .gaps()
-            .all(|gap| is_repaired_by_br(gap, &listing, &archive.catalog().unlogged));
-        let mut facts = facts.clone().for_keys(EncodedRange::of_user_keys(&keys));
-        facts
-            .gaps
-            .retain(|gap| !is_repaired_by_br(gap, &listing, &archive.catalog().unlogged));
+        let changes = archive.catalog().unlogged.iter();
+        let of_schema = changes.filter(|change| change.kind == UnloggedKind::SchemaChange);
+        let facts = facts.clone().for_purpose(Purpose::Br {
+            schema_changes: of_schema.map(|change| (change.from, change.to)).collect(),
+            has_rewrites_since: Ts::new(listing.has_rewrites_since),
+        });
+        let lacks_only_ddl = facts.judge_present().grade == Grade::Exact;
+        let facts = facts.for_keys(EncodedRange::of_user_keys(&keys));
         let mut usable = listing.usable(archive);
         let unconfirmed = usable.pop_if(|(_, folder)| folder.is_unconfirmed);
         usable.retain(|(_, folder)| !folder.is_unconfirmed);
-        let mut window = BrWindow::of(&facts, &usable, &listing.url);
+        let mut window = BrWindow::of(archive, &facts, &usable, &listing.url);
         window.replaces_snapshot &= lacks_only_ddl;
         if let Some((_, folder)) = unconfirmed {
             let problem = format!(
@@ -147,7 +147,7 @@ impl BrWindow {
         Ok(Some(window.with_problem(problem, NEW_BACKUP)))
     }
 
-    fn of(facts: &Facts, backups: &[(Ts, &Folder)], url: &str) -> Self {
+    fn of(archive: &Archive, facts: &Facts, backups: &[(Ts, &Folder)], url: &str) -> Self {
         let (mut window, log_end) = (BrWindow::default(), facts.log_end.unwrap_or_default());
         for (index, (at, folder)) in backups.iter().enumerate() {
             let last = backups
@@ -156,17 +156,11 @@ impl BrWindow {
             if last < *at {
                 continue;
             }
-            let verdict = facts.from_origin(Origin::snapshot(*at, *at), last);
+            let backup = Snapshot::external(*at, &folder.path, Ts::new(folder.finished_by));
+            let origin = backup.origin(archive);
+            let verdict = facts.judge_from(origin, last);
             let gap = verdict.gaps().min_by_key(|gap| gap.after);
-            // A range delete or an ingest also changes what a running backup reads.
-            let is_affected = gap.is_some_and(|gap| {
-                gap.after.get() < folder.finished_by
-                    && gap
-                        .cause
-                        .change()
-                        .is_some_and(|change| change.kind != UnloggedKind::SchemaChange)
-            });
-            let intact = if is_affected {
+            let intact = if !facts.is_clean(origin) {
                 at.prev()
             } else {
                 gap.map_or(last, |gap| gap.after)
@@ -223,27 +217,6 @@ impl BrWindow {
         }));
         lines
     }
-}
-
-/// BR replays the schema and rebuilds ingested indexes. Other tools register their ingests, which are gaps of another cause.
-fn is_repaired_by_br(gap: &Gap, listing: &Listing, changes: &[UnloggedChange]) -> bool {
-    match &gap.cause {
-        Cause::Unlogged(change) if change.kind == UnloggedKind::SchemaChange => {
-            gap.up_to.get() > listing.has_rewrites_since
-        }
-        Cause::Unlogged(change) => is_index_build(change, changes),
-        cause => cause.is_lack_of_proof(),
-    }
-}
-
-/// Returns whether a change is an ingest that follows one of the schema changes in `changes`.
-fn is_index_build(change: &UnloggedChange, changes: &[UnloggedChange]) -> bool {
-    change.kind == UnloggedKind::Ingest
-        && changes.iter().any(|ddl| {
-            ddl.kind == UnloggedKind::SchemaChange
-                && ddl.from <= change.to
-                && change.to.earlier(MAX_INDEX_BUILD_MS) <= ddl.to
-        })
 }
 
 fn url_of(location: &str, folder: &str) -> String {

@@ -5,9 +5,9 @@ mod refusal;
 
 use pitr_archive::coverage::{Coverage, Proof, Stretch};
 use pitr_archive::inventory::gaps::of_stretch;
-use pitr_archive::verdict::{self, Cause, Facts, Gap, Grade, Origin};
+use pitr_archive::verdict::{Cause, Facts, Gap, Grade, Judgement, Origin};
 use pitr_archive::{Archive, Damage, strays};
-use pitr_failure::{Code, Failure};
+use pitr_failure::Failure;
 use pitr_format::Ts;
 use pitr_format::finding::FindingKind;
 use pitr_format::object_name::BACKUP_META;
@@ -25,7 +25,7 @@ use crate::recovery_window::{ArchiveFacts, DamagedSnapshot};
 const FLUSH_MARGIN_MS: u64 = 60 * 1000;
 
 /// How the failure for a log file without a meta begins. Stored results of verifications are recognized by it.
-pub(crate) const LOST_META: &str = "a meta is probably lost";
+pub const LOST_META: &str = "a meta is probably lost";
 
 /// The verdict on an archive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, JsonSchema)]
@@ -72,9 +72,7 @@ pub struct Completeness {
     /// Log files of an unproven time that no meta refers to.
     pub logs_without_meta: Vec<String>,
     /// The gaps that affect the restore.
-    pub findings: verdict::Verdict,
-    /// Since when `serve` has supervised the log, if ever.
-    supervised_since: Option<Ts>,
+    pub findings: Judgement,
     /// The gap that makes the restore impossible.
     refusal: Option<Gap>,
     /// The newest snapshot, if none is usable and the log holds only changes.
@@ -82,13 +80,13 @@ pub struct Completeness {
 }
 
 impl Completeness {
-    /// Lists what affects a restore from `first`. `findings` decide which of that counts.
+    /// Lists what affects a restore from `first`. The verdict on one from `origin` decides which of that counts. Adds the metas that
+    /// are probably lost to the facts.
     pub(crate) async fn of(
         archive: &Archive,
         proof: Proof,
-        facts: &Facts,
-        first: Origin,
-        findings: verdict::Verdict,
+        facts: &mut Facts,
+        [first, origin]: [Origin; 2],
     ) -> Result<Self, Failure> {
         let mut coverage = proof.objects;
         add_lost_history(&mut coverage, archive);
@@ -112,6 +110,8 @@ impl Completeness {
         }
         let logs_without_meta = find_logs_without_meta(archive, &unproven, first.at).await?;
 
+        add_lost_metas(facts, archive, &logs_without_meta);
+        let findings = facts.judge_from(origin, until);
         for stretch in &uncaptured {
             let gap = of_stretch(stretch, Cause::Uncaptured);
             unproven.push(Interval::of_unproven(&gap, until));
@@ -119,9 +119,12 @@ impl Completeness {
         for (grade, gap) in &findings.findings {
             let is_beyond_proof = matches!(
                 gap.cause,
-                Cause::UncapturedInSnapshot | Cause::Imported | Cause::Unmonitored(_)
+                Cause::UncapturedInSnapshot
+                    | Cause::Imported
+                    | Cause::Unmonitored(_)
+                    | Cause::Unconfirmed
             );
-            if *grade == Grade::Unproven && is_beyond_proof {
+            if *grade < Grade::Refused && is_beyond_proof {
                 unproven.push(Interval::of_unproven(gap, until));
             }
         }
@@ -142,46 +145,11 @@ impl Completeness {
             unproven,
             damage,
             logs_without_meta,
-            supervised_since: supervised_since(archive),
+
             refusal: refusing_gap(&findings, coverage.start, until),
             findings,
             unusable_snapshot: None,
         })
-    }
-
-    /// That of a long-term state, which needs no log. `defect` is what its entry in the index records.
-    pub(crate) fn of_state(archive: &Archive, at: Ts, defect: Option<Cause>) -> Self {
-        // No gap affects the snapshot at its end, so a defect is judged from the time before.
-        let origin = match defect {
-            Some(_) => Origin::state(at.prev()),
-            None => Origin::snapshot(at, at),
-        };
-        let mut facts = Facts::of_log(at, Some(at), false);
-        facts
-            .gaps
-            .extend(defect.map(|cause| Gap::new((at.prev(), at), cause)));
-        let findings = facts.from_origin(origin, at);
-        let (damage, doubts): (Vec<_>, Vec<_>) =
-            facts.gaps.into_iter().partition(|gap| gap.cause.is_loss());
-
-        Completeness {
-            archive: archive.info.uri.clone(),
-            start: Some(at),
-            until: at,
-            complete_until: origin.at,
-            metas: 0,
-            missing: Vec::new(),
-            unproven: doubts
-                .iter()
-                .map(|gap| Interval::of_unproven(gap, at))
-                .collect(),
-            damage,
-            logs_without_meta: Vec::new(),
-            supervised_since: supervised_since(archive),
-            refusal: refusing_gap(&findings, Some(at), at),
-            findings,
-            unusable_snapshot: None,
-        }
     }
 
     /// Adds what is known about the snapshots and the rest of an archive that begins with `first`.
@@ -216,7 +184,11 @@ impl Completeness {
     pub fn verdict(&self) -> Verdict {
         if self.refusal.is_some() {
             Verdict::Gaps
-        } else if self.findings.gaps().any(|gap| gap.cause.change().is_none()) {
+        } else if self
+            .findings
+            .gaps()
+            .any(|gap| gap.cause.is_lack_of_proof() || gap.cause == Cause::Imported)
+        {
             Verdict::Unknown
         } else {
             Verdict::Proven
@@ -241,7 +213,8 @@ impl Completeness {
 
     /// The time of the state with which the restore begins. It needs nothing of the log up to this time.
     pub fn needed_after(&self) -> Ts {
-        self.findings.origin.map_or(Ts::ZERO, |origin| origin.at)
+        let origin = self.findings.origin.filter(|origin| !origin.is_long_term);
+        origin.map_or(Ts::ZERO, |origin| origin.at)
     }
 
     /// When and why completeness is unknown, if that is the verdict.
@@ -266,24 +239,24 @@ impl Completeness {
         }
         Some(why)
     }
+}
 
-    /// The failure for a log file without a meta that is older than the supervision by `serve`.
-    ///
-    /// Such a period is never proven, so a warning would not distinguish this evidence of a loss. Under `serve`, chains and seals find a
-    /// lost meta, and the usual cause is a store that was killed during a flush. Other stores then log its changes again, which the
-    /// names of their metas do not show.
-    pub(crate) fn lost_meta(&self) -> Option<Failure> {
-        let is_unsupervised = |log: &&String| {
-            self.supervised_since
-                .is_none_or(|since| oldest_change(log).is_some_and(|oldest| oldest <= since))
-        };
-        let log = self.logs_without_meta.iter().find(is_unsupervised)?;
-        let what = format!("{LOST_META}: no meta refers to the log file {log}");
-        let failure = Failure::new(Code::RestoredAroundGaps, what).at(&self.archive);
-        Some(failure.action(
-            "copy the missing file of `v1/backupmeta` back, or specify a full backup that is later than this log file, and repeat the \
-             command. A restore needs an empty target again. If the store in its path was killed during that flush, nothing is missing",
-        ))
+/// Adds a gap for the first log file after each origin that has no meta, and that is older than the supervision by `serve`.
+///
+/// Such a period is never proven, so a warning would not distinguish this evidence of a loss. Under `serve`, chains and seals find a
+/// lost meta, and the usual cause is a store that was killed during a flush. Other stores then log its changes again, which the
+/// names of their metas do not show.
+fn add_lost_metas(facts: &mut Facts, archive: &Archive, logs: &[String]) {
+    let supervised = supervised_since(archive).unwrap_or(Ts::MAX);
+    let mut dated: Vec<_> = logs
+        .iter()
+        .filter_map(|log| Some((oldest_change(log)?, log)))
+        .collect();
+    dated.sort();
+    dated.dedup_by_key(|(at, _)| facts.snapshots.partition_point(|origin| origin.at < *at));
+    for (at, log) in dated.into_iter().filter(|(at, _)| *at <= supervised) {
+        let cause = Cause::LostMeta(log.clone());
+        facts.gaps.push(Gap::new((at.prev(), at), cause));
     }
 }
 
@@ -340,7 +313,7 @@ fn add_lost_history(coverage: &mut Coverage, archive: &Archive) {
 }
 
 /// Without a snapshot, a restore also needs to know where the log starts.
-fn refusing_gap(findings: &verdict::Verdict, start: Option<Ts>, until: Ts) -> Option<Gap> {
+fn refusing_gap(findings: &Judgement, start: Option<Ts>, until: Ts) -> Option<Gap> {
     if findings.grade == Grade::Refused {
         return findings.gaps().next().cloned();
     }

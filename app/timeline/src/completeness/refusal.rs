@@ -88,7 +88,13 @@ impl Completeness {
 
         let named = self.findings.gaps().take(MAX_NAMED_GAPS);
         let causes: Vec<_> = named.map(doubts::describe).collect();
-        Failure::new(Code::ArchiveIncomplete, causes.join("; ")).at(&self.archive)
+        let failure = Failure::new(Code::ArchiveIncomplete, causes.join("; ")).at(&self.archive);
+        match &self.refusal {
+            Some(gap) if gap.cause == Cause::ImplausibleCheckpoint => {
+                failure.action(doubts::remedy(gap))
+            }
+            _ => failure,
+        }
     }
 }
 

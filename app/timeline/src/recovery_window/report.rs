@@ -7,7 +7,7 @@ use pitr_foundation::time::{self, Shown};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::base::{Snapshot, SnapshotState};
+use crate::base::Snapshot;
 use crate::doubts;
 
 /// Moments between two others, both included. A snapshot that stands alone is one moment.
@@ -39,12 +39,9 @@ pub struct DamagedSnapshot {
 
 impl DamagedSnapshot {
     pub(crate) fn of(snapshot: &Snapshot) -> Option<Self> {
-        let (SnapshotState::InDoubt(what) | SnapshotState::Damaged(what)) = &snapshot.state else {
-            return None;
-        };
         Some(DamagedSnapshot {
             at: time::show(snapshot.at),
-            what: what.clone(),
+            what: snapshot.damage()?.to_owned(),
         })
     }
 }
@@ -97,7 +94,7 @@ impl VerdictReport {
         let mut facts = own.clone();
         let needs_external = own.origins().next().is_none();
         facts.starts_empty |= needs_external;
-        let (present, mut periods) = (facts.present(), facts.periods());
+        let (present, mut periods) = (facts.judge_present(), facts.periods());
         // The start of a log, without a single change, is nothing to go back to.
         let is_only_start = |(_, to): &(_, _)| {
             *to == facts.log_start
@@ -160,7 +157,7 @@ impl Defect {
     fn of(facts: &Facts, damaged: &[DamagedSnapshot]) -> Option<Self> {
         let (grade, gap) = match facts.latest() {
             Err(lost) => (Grade::Refused, lost),
-            Ok(_) => facts.present().findings.into_iter().next()?,
+            Ok(_) => facts.judge_present().findings.first()?.clone(),
         };
         let cause = match (&gap.cause, damaged.last()) {
             (Cause::NoSnapshot, Some(snapshot)) => format!("{}: {}", gap.cause, snapshot.what),

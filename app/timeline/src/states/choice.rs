@@ -1,44 +1,52 @@
-//! Decides when a reader gets a long-term state instead of the log. The index is read only for a time that the log cannot restore.
+//! Finds the long-term state of a point in time.
 
 use pitr_archive::Archive;
+use pitr_archive::states::choose;
 use pitr_failure::{Code, Failure, advice, command};
 use pitr_format::Ts;
 use pitr_foundation::time::{self, Point};
 
-use super::index::State;
-use super::{names, store};
-use crate::{Begin, Timeline, When};
+use super::{State, losses, names, store};
+use crate::{Timeline, When};
 
-/// Returns the state of a time before the log, and refuses a time between states. Returns `None` if the log decides.
-pub(crate) async fn before_log(
-    timeline: &Timeline,
-    when: &When,
-    begin: &Begin,
-) -> Result<Option<State>, Failure> {
+/// Returns the state of a time. Refuses a time before the log that has none, if the archive has any.
+pub async fn find(timeline: &Timeline, when: &When) -> Result<Option<State>, Failure> {
     let archive = timeline.archive();
-    let Some(at) = asked(archive, when, begin).filter(|at| *at < archive.info.log_min()) else {
+    let Some(at) = when.fixed().filter(|_| archive.info.backup_meta.is_some()) else {
         return Ok(None);
     };
-
-    let has_time = |state: &State| state.at == at || is_printed_as(state, when.point.as_ref());
-    let states = store::read(archive.storage()).await?.states;
-    let (discarded_states, states): (Vec<_>, Vec<_>) = states
-        .into_iter()
-        .partition(|state| state.is_discarded(archive));
-    let matching = states.iter().filter(|state| has_time(state));
-    if let Some(state) = matching.min_by_key(|state| rank(state)) {
-        return Ok(Some(state.clone()));
+    let index = store::read(archive.storage()).await?;
+    let is_before_log = at < archive.info.log_min();
+    let has_time = |state: &&State| {
+        state.at == at || (is_before_log && is_printed_as(state, when.point.as_ref()))
+    };
+    let mut matching = index.states.iter().filter(has_time);
+    let best = matching
+        .clone()
+        .find_map(|state| choose(archive, &index.states, state.at));
+    if best.is_some() || !is_before_log {
+        return Ok(best.cloned());
     }
-    if let Some(state) = discarded_states.iter().find(|state| has_time(state)) {
+    if let Some(state) = matching.next() {
         return Err(discarded(archive, state));
     }
+    losses::check(archive, &index)?;
+    let mut states = index.states;
+    states.retain(|state| !state.is_discarded(archive));
     if states.is_empty() {
         return Ok(None);
     }
-
     let periods = timeline.inventory(None).await?.facts.periods();
     let first_in_log = periods.first().map(|period| period.from);
     Err(between(archive, &states, at, first_in_log))
+}
+
+/// Like [`find`], but takes no request for a time of the log.
+pub(crate) async fn before_log(timeline: &Timeline, when: &When) -> Result<Option<State>, Failure> {
+    match when.fixed() {
+        Some(at) if at < timeline.info().log_min() => Box::pin(find(timeline, when)).await,
+        _ => Ok(None),
+    }
 }
 
 /// Replaces the printed time of a state with its TSO, for commands that look states up by themselves.
@@ -56,53 +64,6 @@ pub async fn with_tso(archive: &Archive, point: Option<Point>) -> Result<Option<
 /// Times are printed without the logical part of their TSO.
 fn is_printed_as(state: &State, point: Option<&Point>) -> bool {
     point == Some(&Point::Instant(state.at.physical_ms()))
-}
-
-/// Returns the time at which a state may replace the log, should that be refused.
-pub(crate) fn replaceable(archive: &Archive, when: &When, begin: &Begin) -> Option<Ts> {
-    let at = asked(archive, when, begin)?;
-    let is_snapshot = || {
-        let snapshots = &archive.catalog().snapshots;
-        snapshots.iter().any(|entry| entry.at == at)
-    };
-    match begin {
-        // Workers and resumed restores name the state by its time. Proofs name a snapshot, for which nothing else may stand in.
-        Begin::Preferred(preferred) if *preferred != at || is_snapshot() => None,
-        _ => Some(at),
-    }
-}
-
-/// Returns the state of a [replaceable] time, if the log was refused for lack of data.
-pub(crate) async fn instead_of_log(archive: &Archive, at: Ts, refusal: &Failure) -> Option<State> {
-    let lacks_data = matches!(
-        refusal.code,
-        Code::ArchiveDamaged
-            | Code::ArchiveIncomplete
-            | Code::NoCheckpoint
-            | Code::NotProvenEmpty
-            | Code::OutsideWindow
-            | Code::TruncationRunning
-    );
-    if !lacks_data {
-        return None;
-    }
-
-    let mut states = store::read(archive.storage()).await.ok()?.states;
-    states.retain(|state| state.at == at && !state.is_discarded(archive));
-    states.into_iter().min_by_key(rank)
-}
-
-/// The time of a request that leaves it to the archive what it begins with; `None` for the latest one.
-fn asked(archive: &Archive, when: &When, begin: &Begin) -> Option<Ts> {
-    let is_free = matches!(begin, Begin::Newest | Begin::Preferred(_));
-    if !is_free || archive.info.backup_meta.is_none() {
-        return None;
-    }
-    when.point.as_ref()?.resolve(when.now, None).ok()
-}
-
-fn rank(state: &State) -> (Ts, bool, bool) {
-    (state.at, state.doubt.is_some(), state.damage.is_some())
 }
 
 pub(super) fn discarded(archive: &Archive, state: &State) -> Failure {

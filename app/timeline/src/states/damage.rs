@@ -1,58 +1,126 @@
 //! Records damage in the index. States share files, so one object can damage many of them.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use pitr_archive::Damage;
+use pitr_archive::snapshots::{ListError, Snapshot, examine_state};
+use pitr_archive::stored::StoredObject;
 use pitr_failure::{Code, Failure, NextCommand, advice};
 use pitr_format::Ts;
-use pitr_format::object_name::snapshot_file;
 use pitr_foundation::time;
 use pitr_storage::SharedStorage;
 use tokio::time::timeout;
 
-use super::index::{Index, State, StateDamage};
-use super::{open, store};
+use super::{Index, State, StateDamage, store};
 use crate::Timeline;
+use crate::snapshot_folders::list_path;
 
 /// How long a reader delays its failure to record it. That reads the list of every state.
 const READER_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Marks every state that needs one of the objects, or whose list is damaged, so that it may need one. Returns their times.
-pub async fn record(storage: &SharedStorage, found: &[Damage]) -> Result<Vec<Ts>, Failure> {
-    if found.is_empty() {
-        return Ok(Vec::new());
+/// Returns the files that a state needs, including shared ones; `None` if its list is missing, damaged or in an archive tier.
+pub async fn files_of(
+    storage: &SharedStorage,
+    state: &State,
+) -> Result<Option<Vec<StoredObject>>, Failure> {
+    match Snapshot::of_state(state).read_list(storage).await {
+        Err(ListError::Storage(error)) if !error.is_archived() => Err(error.into()),
+        list => Ok(list.ok().map(|list| list.objects(&state.folder))),
     }
+}
 
-    let mut by_object = BTreeMap::new();
-    for damage in found {
-        by_object.insert(damage.object.as_str(), damage);
-    }
+/// Marks every state that needs one of the `found` objects, and returns their number. The `checked` states are otherwise
+/// intact. `now` is when all their files were read, or zero.
+pub async fn record(
+    storage: &SharedStorage,
+    checked: &[Arc<State>],
+    found: &[Damage],
+    now: Ts,
+) -> Result<usize, Failure> {
+    let by_object: BTreeMap<_, _> = found.iter().map(|it| (&it.object, it)).collect();
     let mut by_folder = BTreeMap::new();
-    for state in store::read(storage).await?.states {
-        let damage = match open::examine_list(storage, &state).await? {
-            Ok(list) => list.meta.files.iter().find_map(|file| {
-                let path = snapshot_file(&state.folder, &file.name);
-                by_object.get(path.as_str()).copied().cloned()
-            }),
-            Err(damage) => Some(damage),
-        };
-        if let Some(Damage { object, what }) = damage {
-            by_folder.insert(state.folder, StateDamage { object, what });
+    if !found.is_empty() {
+        for state in store::read(storage).await?.states {
+            let files = files_of(storage, &state).await?.unwrap_or_default();
+            let own = [list_path(&state.folder), state.folder.clone()];
+            let mut paths = files.iter().map(|file| &file.path).chain(&own);
+            if let Some(&damage) = paths.find_map(|path| by_object.get(path)) {
+                let Damage { object, what } = damage.clone();
+                by_folder.insert(state.folder, StateDamage { object, what });
+            }
         }
     }
-
     let mark = |index: &mut Index| {
         for state in &mut index.states {
-            if let Some(damage) = by_folder.get(&state.folder) {
-                state.damage = Some(damage.clone());
+            if let Some(read) = checked.iter().find(|read| read.folder == state.folder) {
+                if !now.is_zero() {
+                    state.verified = now;
+                }
+                // Damage that another reader has recorded meanwhile may be newer than this result.
+                state.damage.take_if(|it| read.damage.as_ref() == Some(it));
             }
+            state.damage = by_folder
+                .get(&state.folder)
+                .cloned()
+                .or(state.damage.take());
         }
         Ok(())
     };
-    let mut marked = store::update(storage, mark).await?.states;
-    marked.retain(|state| by_folder.contains_key(&state.folder));
-    Ok(marked.iter().map(|state| state.at).collect())
+    if !checked.is_empty() || !by_folder.is_empty() {
+        store::update(storage, mark).await?;
+    }
+    Ok(by_folder.len())
+}
+
+/// Checks that all objects of some states exist, and records the damage if the archive can be written.
+pub async fn examine(timeline: &Timeline, states: &[State]) -> Result<Vec<Snapshot>, Failure> {
+    let (archive, storage) = (timeline.archive(), timeline.storage());
+    if states.is_empty() {
+        return Ok(Vec::new());
+    }
+    let listed = store::sizes(storage).await?;
+    let sizes = listed
+        .iter()
+        .map(|(path, size)| (path.as_str(), *size))
+        .collect();
+    let (mut examined, mut found, mut repaired) = (Vec::new(), Vec::new(), Vec::new());
+    for stored in states.iter().filter(|state| !state.is_discarded(archive)) {
+        // This check names the folder, and can withdraw only its own results.
+        let mut state = stored.clone();
+        let earlier = state.damage.take_if(|it| it.object == stored.folder);
+        let snapshot = examine_state(archive, &state, &sizes).await?;
+        match snapshot.damage() {
+            Some(what) if stored.damage.is_none() => found.push(Damage::new(&state.folder, what)),
+            None if earlier.is_some() => repaired.push(Arc::new(stored.clone())),
+            _ => {}
+        }
+        examined.push(snapshot);
+    }
+    record_if_writable(timeline, &repaired, &found).await;
+    if !found.is_empty() {
+        // The missing files of a state that has expired meanwhile are not damage.
+        let current = store::read(storage).await?;
+        examined.retain(|snapshot| current.state(&snapshot.folder).is_some());
+    }
+    Ok(examined)
+}
+
+async fn record_if_writable(
+    timeline: &Timeline,
+    repaired: &[Arc<State>],
+    found: &[Damage],
+) -> usize {
+    if timeline.is_read_only {
+        return 0;
+    }
+    let recording = record(timeline.storage(), repaired, found, Ts::ZERO);
+    match timeout(READER_TIMEOUT, Box::pin(recording)).await {
+        Ok(Ok(count)) => return count,
+        other => tracing::info!("cannot record the damage in the index: {other:?}"),
+    }
+    0
 }
 
 /// Records the damage that the reader of a state has found, if it can write to the archive, and completes its failure.
@@ -74,16 +142,9 @@ pub(crate) async fn explain(
         return failure.action("choose another point in time");
     }
 
-    if !timeline.is_read_only {
-        let recording = record(storage, std::slice::from_ref(damage));
-        match timeout(READER_TIMEOUT, recording).await {
-            Ok(Ok(times)) if times.len() > 1 => {
-                let count = times.len();
-                failure.what = format!("{} ({count} long-term states are damaged)", failure.what);
-            }
-            Ok(Ok(_)) => {}
-            other => tracing::info!("cannot record the damage in the index: {other:?}"),
-        }
+    let count = record_if_writable(timeline, &[], std::slice::from_ref(damage)).await;
+    if count > 1 {
+        failure.what = format!("{} ({count} long-term states are damaged)", failure.what);
     }
     failure.action(advice![
         "recover the object with ",

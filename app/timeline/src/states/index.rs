@@ -5,12 +5,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use pitr_archive::Archive;
 use pitr_format::Ts;
 use serde::{Deserialize, Serialize};
 
-use super::policy::{KeepPolicy, Period, Unit};
-use super::{STATES_DIR, ts_number};
+use super::{KeepPolicy, Name, Period, State, Unit};
 
 /// The size of [`Index::expired`] at most: about 60 years of weekly and monthly states.
 const MAX_EXPIRED: usize = 4096;
@@ -34,78 +32,6 @@ pub struct Index {
     /// The folders of the states that retention has deleted, so that a repair does not take them for lost ones.
     #[serde(default)]
     pub expired: BTreeSet<String>,
-}
-
-/// A snapshot that needs no log.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct State {
-    /// Its point in time.
-    #[serde(with = "ts_number")]
-    pub at: Ts,
-    /// Its folder, which identifies it in the archive and in its copies.
-    pub folder: String,
-    /// The [digest](pitr_format::catalog::digest) of its file list.
-    pub list_digest: String,
-    /// The content of its head.
-    pub head: String,
-    /// The name of the claim under which the log of its time was written.
-    pub term: Option<u64>,
-    /// The periods that it represents, whether or not the policy retains them.
-    pub periods: Vec<Period>,
-    /// The names that users have given it.
-    pub names: Vec<Name>,
-    /// The digest of its keys and values, as `verify scan` shows it.
-    pub scan_digest: String,
-    /// The size of all its files.
-    pub bytes: u64,
-    /// The size of the files in its own folder.
-    pub new_bytes: u64,
-    /// Whether it contains the metadata of a JuiceFS volume.
-    pub has_volumes: bool,
-    /// When all its files were last read, by the local clock.
-    #[serde(with = "ts_number")]
-    pub verified: Ts,
-    /// An object that it needs and that was found to be damaged.
-    pub damage: Option<StateDamage>,
-    /// Why it may differ from the cluster, if the verdict on its time has changed since it was created.
-    pub doubt: Option<String>,
-}
-
-/// A name from `keep NAME --only`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Name {
-    /// What `--at` accepts.
-    pub name: String,
-    /// The TSO from which the name no longer retains the state.
-    pub expires: Option<u64>,
-}
-
-/// A missing or damaged object.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct StateDamage {
-    /// Its path.
-    pub object: String,
-    /// What is wrong.
-    pub what: String,
-}
-
-impl State {
-    /// Whether it belongs to a history that a take-over has discarded, or that follows the end of a closed archive.
-    pub fn is_discarded(&self, archive: &Archive) -> bool {
-        let discarded = &archive.catalog().moved_out.claims;
-        self.term.is_some_and(|term| discarded.contains(&term))
-            || archive.closed_at().is_some_and(|end| self.at > end)
-    }
-
-    /// Whether neither damage nor a doubt is recorded.
-    pub fn is_sound(&self) -> bool {
-        self.damage.is_none() && self.doubt.is_none()
-    }
-
-    /// Whether it is sound, and `folder` is another attempt to create a state of its time.
-    pub fn supersedes(&self, folder: &str) -> bool {
-        self.is_sound() && folder.starts_with(&format!("{STATES_DIR}{}-", self.at))
-    }
 }
 
 impl Index {
@@ -204,8 +130,10 @@ impl Index {
 
             for mut candidates in by_label.into_values().rev() {
                 let is_retained = remaining > 0;
-                candidates
-                    .sort_by_key(|(position, period)| period.distance(self.states[*position].at));
+                candidates.sort_by_key(|(position, period)| {
+                    let state = &self.states[*position];
+                    (period.distance(state.at), !state.is_sound())
+                });
                 for (position, period) in candidates {
                     let state = &self.states[position];
                     if is_retained {

@@ -16,9 +16,7 @@ pub fn merge(index: &mut Index, other: &State, now: Ts) {
             own.periods.push(period.clone());
         }
     }
-    if own.doubt.is_none() {
-        own.doubt.clone_from(&other.doubt);
-    }
+    own.inherit(other.defects());
 
     let is_valid = |name: &&Name| name.expires.is_none_or(|expires| now.get() < expires);
     let names: Vec<_> = other.names.iter().filter(is_valid).collect();

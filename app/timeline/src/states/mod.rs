@@ -11,11 +11,10 @@
 
 pub(crate) mod choice;
 pub mod damage;
-pub mod doubt;
 pub mod index;
+pub mod losses;
 pub mod merging;
 pub mod names;
-pub mod open;
 pub mod policy;
 #[cfg(test)]
 mod reading_tests;
@@ -27,13 +26,12 @@ pub mod store;
 use pitr_format::Ts;
 use uuid::Uuid;
 
-pub use self::choice::with_tso;
-pub use self::index::{Index, Name, State, StateDamage};
-pub use self::policy::{KeepPolicy, Period, PolicyChange, Unit};
+pub use self::choice::{find, with_tso};
+pub use self::index::Index;
+pub use self::policy::{KeepPolicy, PolicyChange};
 pub use self::report::{StateReport, StatesReport};
+pub use pitr_archive::states::{Name, Period, STATES_DIR, State, StateDamage, Unit};
 
-/// The folder of all states and of their index.
-pub const STATES_DIR: &str = "tikv-pitr/states/";
 /// The copy of a state's entry, in its folder.
 pub const STATE_RECORD: &str = "tikv-pitr/state.json";
 
@@ -47,20 +45,6 @@ pub fn folder_of(path: &str) -> Option<&str> {
     let (name, _) = path.strip_prefix(STATES_DIR)?.split_once('/')?;
     name.split_once('-')?.0.parse::<u64>().ok()?;
     path.get(..=STATES_DIR.len() + name.len())
-}
-
-/// Stores a TSO as a number.
-mod ts_number {
-    use pitr_format::Ts;
-    use serde::{Deserialize, Deserializer, Serializer};
-
-    pub fn serialize<S: Serializer>(ts: &Ts, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.serialize_u64(ts.get())
-    }
-
-    pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Ts, D::Error> {
-        u64::deserialize(deserializer).map(Ts::new)
-    }
 }
 
 #[cfg(test)]

@@ -7,9 +7,7 @@ use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
 use pitr_foundation::time::{self, Point};
 
-use super::index::{Index, State};
-use super::policy::Unit;
-use super::{choice, store};
+use super::{Index, State, Unit, choice, store};
 use crate::holds;
 
 pub use crate::holds::is_name;

@@ -1,122 +1,15 @@
-//! The calendar of long-term states, and how many of them are retained. No I/O.
+//! How many long-term states are retained. No I/O.
 
+use super::Unit;
 use std::fmt;
 
-use jiff::Span;
-use jiff::civil::Date;
 use jiff::tz::TimeZone;
 use pitr_failure::{Code, Failure};
-use pitr_format::Ts;
-use pitr_foundation::time;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::ts_number;
-
 /// The largest count of a rule. It bounds the size of the index.
 pub const MAX_COUNT: u32 = 9999;
-
-/// The length of a period.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Unit {
-    /// An ISO week, from Monday to Sunday.
-    Week,
-    /// A calendar month.
-    Month,
-    /// A calendar year.
-    Year,
-}
-
-impl Unit {
-    /// Shortest first.
-    pub const ALL: [Unit; 3] = [Unit::Week, Unit::Month, Unit::Year];
-
-    /// The word in `--keep-weekly`, and in the names of periods.
-    pub fn rule(self) -> &'static str {
-        match self {
-            Unit::Week => "weekly",
-            Unit::Month => "monthly",
-            Unit::Year => "yearly",
-        }
-    }
-
-    /// The name of the oldest state while only this rule's unused count retains it, such as `yearly-oldest`.
-    pub fn oldest_name(self) -> String {
-        format!("{}-oldest", self.rule())
-    }
-}
-
-/// A week, month or year in a time zone.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Period {
-    /// Its length.
-    pub unit: Unit,
-    /// `2026-W05`, `2026-01` or `2026`. Those of one unit sort by time, and identify a period even if the time zone changes.
-    pub label: String,
-    /// Its first point in time.
-    #[serde(with = "ts_number")]
-    pub start: Ts,
-    /// The start of the next period.
-    #[serde(with = "ts_number")]
-    pub end: Ts,
-}
-
-impl Period {
-    /// Returns the period that contains a time; `None` at the limits of the calendar.
-    pub fn containing(unit: Unit, at: Ts, zone: &TimeZone) -> Option<Self> {
-        let day = time::timestamp(at).to_zoned(zone.clone()).date();
-        let (first, length, label) = match unit {
-            Unit::Week => {
-                let since_monday = i64::from(day.weekday().to_monday_zero_offset());
-                let monday = day.checked_sub(Span::new().days(since_monday)).ok()?;
-                let week = day.iso_week_date();
-                let label = format!("{:04}-W{:02}", week.year(), week.week());
-                (monday, Span::new().days(7), label)
-            }
-            Unit::Month => {
-                let label = format!("{:04}-{:02}", day.year(), day.month());
-                (day.first_of_month(), Span::new().months(1), label)
-            }
-            Unit::Year => {
-                let label = format!("{:04}", day.year());
-                (day.first_of_year(), Span::new().years(1), label)
-            }
-        };
-
-        let start_of = |date: Date| {
-            let start = date.to_zoned(zone.clone()).ok()?.timestamp();
-            let ms = u64::try_from(start.as_millisecond()).unwrap_or(0);
-            (ms <= Ts::MAX.physical_ms()).then(|| Ts::compose(ms, 0))
-        };
-        Some(Period {
-            unit,
-            label,
-            start: start_of(first)?,
-            end: start_of(first.checked_add(length).ok()?)?,
-        })
-    }
-
-    /// Returns the period after this one.
-    pub fn next(&self, zone: &TimeZone) -> Option<Self> {
-        Period::containing(self.unit, self.end, zone)
-    }
-
-    /// The time that represents it: what `23:59:59` of its last day resolves to.
-    pub fn last_second(&self) -> Ts {
-        Ts::compose(self.end.physical_ms().saturating_sub(1000), 0)
-    }
-
-    /// Orders the candidates for this period: the nearest to its last second first, and the earlier of two.
-    pub fn distance(&self, at: Ts) -> (u64, Ts) {
-        (at.get().abs_diff(self.last_second().get()), at)
-    }
-
-    /// The name that `--at` accepts, such as `monthly-2026-01`.
-    pub fn name(&self) -> String {
-        format!("{}-{}", self.unit.rule(), self.label)
-    }
-}
 
 /// How many states of each kind an archive retains.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -150,6 +43,17 @@ impl KeepPolicy {
             Unit::Month => self.monthly,
             Unit::Year => self.yearly,
         }
+    }
+
+    /// Returns the counts, in the order of [`Unit::ALL`].
+    pub fn counts(&self) -> [u32; 3] {
+        Unit::ALL.map(|unit| self.count(unit))
+    }
+
+    /// Raises each count to that of another policy, and adopts its time zone unless it retains nothing.
+    pub fn raise(&mut self, counts: [u32; 3], timezone: &str) {
+        let timezone = (counts != [0; 3]).then_some(timezone);
+        *self = PolicyChange::raising(counts.map(Some), timezone).apply(self);
     }
 
     /// Whether it retains no period.
@@ -223,6 +127,19 @@ impl PolicyChange {
         }
     }
 
+    /// Takes what it omits from the settings of a file, as far as those retain more than the `stored` policy.
+    #[must_use]
+    pub fn or_raising(self, file: &PolicyChange, stored: &KeepPolicy) -> Self {
+        let higher = |count: Option<u32>, stored: u32| count.filter(|count| *count > stored);
+        PolicyChange {
+            weekly: self.weekly.or(higher(file.weekly, stored.weekly)),
+            monthly: self.monthly.or(higher(file.monthly, stored.monthly)),
+            yearly: self.yearly.or(higher(file.yearly, stored.yearly)),
+            timezone: self.timezone.or(file.timezone.clone()),
+            ..self
+        }
+    }
+
     /// Whether it asks for a lower count that [`PolicyChange::apply`] ignores.
     pub fn needs_confirmation(&self, stored: &KeepPolicy) -> bool {
         let confirmed = PolicyChange {
@@ -235,7 +152,10 @@ impl PolicyChange {
 
 #[cfg(test)]
 mod tests {
+    use pitr_format::Ts;
+
     use super::*;
+    use crate::states::Period;
 
     fn ts(text: &str) -> Ts {
         let at: jiff::Timestamp = text.parse().unwrap();

@@ -1,20 +1,24 @@
 //! Tests of how readers find, name and report states. They read no SST file.
 
 use pitr_archive::Damage;
+use pitr_archive::inventory::gaps;
 use pitr_archive::verdict::Grade;
 use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
-use pitr_format::catalog::{UnloggedChange, UnloggedKind, digest};
+use pitr_format::catalog::{Catalog, SnapshotEntry, UnloggedChange, UnloggedKind, digest};
+use pitr_format::ingested::Ingested;
 use pitr_format::snapshot_meta::SnapshotMeta;
 use pitr_foundation::time::Point;
 use pitr_proto::backup::File;
 use pitr_storage::SharedStorage;
 use uuid::Uuid;
 
-use super::{Index, Name, State, damage, names, new_folder, open, store, with_tso};
+use super::{Index, Name, State, damage, names, new_folder, store, with_tso};
 use crate::snapshot_folders::{list_path, publish};
 use crate::snapshot_head::Head;
-use crate::{CheckedState, KeySelection, Policy, Warning, When, assessment, fixture, holds};
+use crate::{
+    CheckedState, KeySelection, Policy, Purpose, Warning, When, assessment, fixture, holds,
+};
 
 const JANUARY: Ts = Ts::compose(1_000, 0);
 const FEBRUARY: Ts = Ts::compose(2_000, 5);
@@ -43,6 +47,8 @@ async fn add(storage: &SharedStorage, at: Ts, name: &str, file: &str) -> State {
     };
     let published = publish(storage, &folder, &meta, "test", None).await;
     assert_eq!(published, Ok(true));
+    let path = pitr_format::object_name::snapshot_file(&folder, file);
+    storage.put(&path, "1".into()).await.unwrap();
 
     let state = State {
         at,
@@ -86,8 +92,8 @@ async fn a_state_before_the_log_is_exact_and_needs_no_log() {
         let opened = read(&storage, point).await.unwrap();
         assert_eq!(opened.long_term(), Some(&state));
         assert_eq!(opened.restored, FEBRUARY);
-        assert!(opened.is_exact() && opened.slices.reads.is_empty());
-        assert_eq!(opened.missing_changes(), None);
+        assert!(opened.trust(Purpose::Keys).is_exact() && opened.slices.reads.is_empty());
+        assert_eq!(opened.trust(Purpose::Keys).require().err(), None);
         assert!(opened.warnings().is_empty());
     }
 
@@ -152,7 +158,7 @@ async fn a_state_that_replaces_a_lost_log_inherits_its_inexact_verdict() {
     recording.await.unwrap();
 
     let opened = read(&storage, Point::Tso(at)).await.unwrap();
-    assert!(opened.long_term().is_some() && !opened.is_exact());
+    assert!(opened.long_term().is_some() && !opened.trust(Purpose::Keys).is_exact());
 }
 
 #[tokio::test]
@@ -167,8 +173,8 @@ async fn a_doubt_and_old_volumes_are_reported() {
 
     let opened = read(&storage, Point::Tso(JANUARY)).await.unwrap();
     assert!(opened.warnings().contains(&Warning::OldContents));
-    assert!(!opened.is_exact());
-    let missing = opened.missing_changes().unwrap();
+    assert!(!opened.trust(Purpose::Keys).is_exact());
+    let missing = opened.trust(Purpose::Keys).require().err().unwrap();
     assert_eq!(missing.code, Code::RestoredAroundGaps);
 }
 
@@ -181,8 +187,8 @@ async fn a_shared_file_damages_every_state_that_needs_it() {
     add(&storage, MARCH, "march", "1_write.sst").await;
 
     let found = [Damage::new(shared, "the object is missing")];
-    let marked = damage::record(&storage, &found).await;
-    assert_eq!(marked, Ok(vec![JANUARY, FEBRUARY]));
+    let marked = damage::record(&storage, &[], &found, Ts::ZERO).await;
+    assert_eq!(marked, Ok(2));
     for (at, is_damaged) in [(FEBRUARY, true), (MARCH, false)] {
         let opened = read(&storage, Point::Tso(at)).await.unwrap();
         assert_eq!(opened.is_snapshot_in_doubt(), is_damaged);
@@ -193,7 +199,7 @@ async fn a_shared_file_damages_every_state_that_needs_it() {
 async fn a_changed_list_is_refused_and_recorded() {
     let storage = archive().await;
     let state = add(&storage, JANUARY, "january", "1_write.sst").await;
-    assert!(open::list(&storage, &state).await.is_ok());
+    assert!(read(&storage, Point::Tso(JANUARY)).await.is_ok());
 
     let path = list_path(&state.folder);
     storage.put(&path, "changed".into()).await.unwrap();
@@ -223,5 +229,42 @@ fn a_new_name_is_neither_a_time_nor_a_period() {
     for name in ["", "a/b", "latest", "1795313719", "today", "yearly-2026"] {
         let refusal = names::check_new(name).unwrap_err();
         assert_eq!(refusal.code, Code::BadArguments, "{name}");
+    }
+}
+
+#[tokio::test]
+async fn a_state_inherits_only_the_imports_that_it_lacks_or_that_its_snapshot_has_read() {
+    let mut head = Head::new(7, Ts::new(50), &[]);
+    head.made_from = Some(30);
+    let head = serde_json::to_string(&head).unwrap();
+    let timeline = fixture::open(&archive().await).await;
+    for (begin, read_until, is_sound) in [
+        (40, 30, false),
+        (20, 30, true),
+        (60, 30, true),
+        (60, 70, false),
+    ] {
+        let mut catalog = Catalog::default();
+        for (at, read_until) in [(30, read_until), (48, 48)] {
+            catalog.put_snapshot(SnapshotEntry {
+                at: Ts::new(at),
+                folder: format!("bases/{at}/"),
+                read_until: Ts::new(read_until),
+                ..SnapshotEntry::default()
+            });
+        }
+        catalog.put_gap(&Ingested {
+            begin: Ts::new(begin),
+            end: Some(Ts::new(begin + 5)),
+            ranges: vec![("a".into(), "b".into())],
+            restore: "import".to_owned(),
+        });
+        let mut state = State {
+            at: Ts::new(50),
+            head: head.clone(),
+            ..State::default()
+        };
+        gaps::pass_on(&timeline.archive().assuming(catalog, LOG_END), &mut state);
+        assert_eq!(state.is_sound(), is_sound, "{begin} {read_until}");
     }
 }

@@ -3,11 +3,13 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use pitr_archive::Archive;
 use pitr_failure::Failure;
-use pitr_storage::{SharedStorage, if_exists};
+use pitr_storage::SharedStorage;
 use serde::{Deserialize, Serialize};
 
 use super::{Index, KeepPolicy, STATE_RECORD, State, store};
+use crate::catalog::read_optional;
 
 /// What the folder of a state stores of the index.
 #[derive(Debug, Serialize, Deserialize)]
@@ -36,10 +38,10 @@ pub fn encode(state: &State, index: &Index) -> Bytes {
     })
 }
 
-/// Reads the record in a folder; `None` if it is missing or damaged.
+/// Reads the record in a folder; `None` if it is missing, damaged or in an archive tier.
 pub async fn read(storage: &SharedStorage, folder: &str) -> Result<Option<Record>, Failure> {
     let path = path(folder);
-    let Some(bytes) = if_exists(storage.get(&path).await)? else {
+    let Some(bytes) = read_optional(storage, &path).await? else {
         return Ok(None);
     };
     Ok(store::decode::<Record>(&path, &bytes)?.filter(|record| record.state.folder == folder))
@@ -51,26 +53,40 @@ pub async fn write(storage: &SharedStorage, state: &State, index: &Index) -> Res
     Ok(storage.put(&path, bytes.into()).await?)
 }
 
-/// Replaces the records that have another policy than the index. Not for a copy, in which nothing is overwritten.
-pub async fn store_policy(storage: &SharedStorage, index: &Index) -> Result<(), Failure> {
+/// Writes the records that are missing or outdated. A failure is only logged, because the index is authoritative, and a full storage
+/// must not prevent a truncation.
+pub async fn update_all(archive: &Archive, index: &Index) {
     for state in &index.states {
-        let record = read(storage, &state.folder).await?;
-        if record.is_some_and(|record| record.policy != index.policy) {
-            write(storage, state, index).await?;
+        if let Err(failure) = update(archive, state, index).await {
+            let reason = failure.one_line();
+            return tracing::warn!(
+                reason,
+                "cannot write the record of a long-term state, which is needed only if the index is lost"
+            );
         }
     }
-    Ok(())
 }
 
-/// Stores [`Index::expired`] in the record of the newest state. One is enough, because a rebuilt index has those of all records. Not
-/// for a copy.
-pub async fn store_expired(storage: &SharedStorage, index: &Index) -> Result<(), Failure> {
-    let Some(state) = index.states.last() else {
+async fn update(archive: &Archive, state: &State, index: &Index) -> Result<(), Failure> {
+    let (storage, path) = (archive.storage(), path(&state.folder));
+    // Nothing is overwritten in a copy.
+    if archive.catalog().copy.is_some() && storage.head(&path).await?.is_some() {
         return Ok(());
-    };
-    let record = read(storage, &state.folder).await?;
-    if record.is_none_or(|record| record.expired != index.expired) {
-        write(storage, state, index).await?;
+    }
+    let labels = |state: &State| (state.names.clone(), state.periods.clone(), state.defects());
+    if let Some(stored) = read(storage, &state.folder).await?
+&& labels(&stored.state) == labels(state)
+&& stored.policy == index.policy
+// One record is enough, because a rebuilt index has those of all.
+&& (stored.expired == index.expired || index.states.last() != Some(state))
+    {
+        return Ok(());
+    }
+    write(storage, state, index).await?;
+    // A record that is written after a truncation has emptied the folder would be adopted as a state without files.
+    let current = store::read(storage).await?;
+    if current.generation > 0 && current.state(&state.folder).is_none() {
+        storage.delete(&path).await?;
     }
     Ok(())
 }

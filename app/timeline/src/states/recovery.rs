@@ -7,9 +7,10 @@ use pitr_format::Ts;
 use pitr_foundation::time;
 use pitr_storage::{SharedStorage, if_exists};
 
+use super::damage::files_of;
 use super::merging::merge;
 use super::record::{self, Record};
-use super::{Index, KeepPolicy, STATE_RECORD, State, StateDamage, folder_of, open, store};
+use super::{Index, KeepPolicy, STATE_RECORD, State, StateDamage, folder_of, store};
 use crate::snapshot_folders::list_path;
 
 /// Records differ if a change of the policy was interrupted. The largest counts apply then, because only a confirmation may lower one.
@@ -37,8 +38,6 @@ pub struct Unindexed {
     retired: BTreeMap<String, u64>,
     /// The unknown folders of creations that were interrupted or are still running.
     unfinished: Vec<String>,
-    /// The folders of states without a record.
-    unrecorded: Vec<String>,
 }
 
 impl Unindexed {
@@ -74,17 +73,12 @@ impl Unindexed {
         }
         // No sweep has spared the files of a state without an entry. An incomplete one must not replace a log or another state.
         for state in &mut found.states {
-            let files = open::files(storage, state).await?.unwrap_or_default();
+            let files = files_of(storage, state).await?.unwrap_or_default();
             let paths = files.into_iter().map(|file| file.path);
             let mut needed = paths.chain([list_path(&state.folder)]);
             if let Some(object) = needed.find(|path| !sizes.contains_key(path)) {
                 let what = "it is missing".to_owned();
                 state.damage = Some(StateDamage { object, what });
-            }
-        }
-        for state in &index.states {
-            if !has_record(&state.folder) {
-                found.unrecorded.push(state.folder.clone());
             }
         }
 
@@ -110,7 +104,7 @@ impl Unindexed {
             return Ok(found);
         }
         for state in index.states.iter().chain(&found.states) {
-            for file in open::files(storage, state).await?.unwrap_or_default() {
+            for file in files_of(storage, state).await?.unwrap_or_default() {
                 let entry = folder_of(&file.path).and_then(|folder| unknown.remove_entry(folder));
                 found.retired.extend(entry);
             }
@@ -141,7 +135,7 @@ impl Unindexed {
     }
 }
 
-/// Adds the states that the index has lost, and writes the records that are missing. Returns the index.
+/// Adds the states that the index has lost. Returns the index.
 pub async fn adopt(storage: &SharedStorage) -> Result<Index, Failure> {
     let found = Unindexed::find(storage, &store::read(storage).await?).await?;
     let index = store::update(storage, |index| {
@@ -157,15 +151,6 @@ pub async fn adopt(storage: &SharedStorage) -> Result<Index, Failure> {
         );
     }
 
-    for folder in &found.unrecorded {
-        // A full storage must not prevent a truncation.
-        if let Some(state) = index.state(folder)
-            && let Err(failure) = record::write(storage, state, &index).await
-        {
-            let reason = failure.one_line();
-            tracing::warn!(reason, "cannot write the record of a long-term state");
-        }
-    }
     Ok(index)
 }
 
@@ -173,7 +158,7 @@ pub async fn adopt(storage: &SharedStorage) -> Result<Index, Failure> {
 pub async fn rebuild(storage: &SharedStorage) -> Result<Index, Failure> {
     let damaged = store::newest_generation(storage).await?;
     let mut index = Index::default();
-    for path in store::paths(damaged.saturating_sub(1)) {
+    for path in store::INDEX.paths(damaged.saturating_sub(1)) {
         if let Some(bytes) = if_exists(storage.get(&path).await)?
             && let Some(previous) = store::decode::<Index>(&path, &bytes)?
         {
@@ -299,7 +284,7 @@ mod tests {
         let storage = fixture::storage();
         let states = put_months(&storage, 2).await;
         let damaged = adopt(&storage).await.unwrap().generation;
-        for path in store::paths(damaged) {
+        for path in store::INDEX.paths(damaged) {
             storage.put(&path, "x".into()).await.unwrap();
         }
 

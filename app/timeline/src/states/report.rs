@@ -1,13 +1,13 @@
 //! Presents the long-term states in commands and on the status page.
 
 use pitr_archive::Archive;
+use pitr_archive::inventory::gaps;
 use pitr_format::Ts;
 use pitr_foundation::time::{self, Shown};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::index::{Index, Name, State};
-use super::policy::{KeepPolicy, Period};
+use super::{Index, KeepPolicy, Name, Period, State};
 
 /// Shown wherever a state with a JuiceFS volume is listed, created or read.
 pub const CONTENTS_NOTICE: &str = "a long-term state has only the metadata of a JuiceFS volume. The contents of files that were \
@@ -81,14 +81,17 @@ impl StateReport {
                 Some("it belongs to a discarded history".to_owned())
             }
             Some(damage) => Some(format!("{}: {}", damage.object, damage.what)),
-            None => state.doubt.clone(),
+            None => {
+                let verdict = gaps::of_state(archive, state).judge(state.at);
+                verdict.gaps().next().map(|gap| gap.cause.to_string())
+            }
         };
 
         let substitution = |period: &Period| {
             let name = period.name();
             (period.last_second() != state.at && kept_by.contains(&name)).then(|| {
                 format!(
-                    "the last second of {name} was not exact, so this is the nearest time that was"
+                    "the last second of {name} was not exact or had expired, so this is the nearest time"
                 )
             })
         };

@@ -1,66 +1,23 @@
-//! Reads and changes the [`Index`] of long-term states.
-//!
-//! It is not part of the catalog, whose unknown members released versions drop. A change is committed by the conditional write of the
-//! next generation. Nothing is overwritten, so a second copy stores its index in the same way.
+//! Reads and changes the [`Index`] of long-term states. Nothing is overwritten, so a second copy stores its index in the same way.
 
 use std::collections::HashMap;
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures::future::BoxFuture;
+use pitr_archive::ArchiveError;
+use pitr_archive::catalog::Generations;
+use pitr_archive::states::ATTEMPTS;
+pub use pitr_archive::states::{INDEX, decode, encode};
 use pitr_failure::{Advice, Code, Failure, NextCommand, advice};
-use pitr_format::catalog::digest;
-use pitr_foundation::json;
-use pitr_storage::{SharedStorage, StorageErrorKind, if_exists};
-use serde::Serialize;
-use serde::de::DeserializeOwned;
+use pitr_storage::{SharedStorage, if_exists};
 use tokio::time::sleep;
 
-use super::STATES_DIR;
-use super::index::Index;
 use super::recovery::Unindexed;
+use super::{Index, STATES_DIR, losses};
 
 /// The folder of the generations.
-pub const INDEX_DIR: &str = "tikv-pitr/states/index/";
-const TWIN: &str = ".twin";
-const HEAD: &str = "tikv-pitr states 1";
-/// Attempts of a read or a change that other writers interfere with.
-const ATTEMPTS: u32 = 16;
+pub const INDEX_DIR: &str = INDEX.dir;
 const PAUSE: Duration = Duration::from_millis(50);
-
-/// Returns the paths of both objects of a generation.
-pub fn paths(generation: u64) -> [String; 2] {
-    ["", TWIN].map(|suffix| format!("{INDEX_DIR}{generation:020}{suffix}"))
-}
-
-/// Encodes an index or the record of a state: a line with the SHA-256, a line with the version, and JSON.
-pub fn encode(value: &impl Serialize) -> Bytes {
-    let content = [HEAD.as_bytes(), b"\n", &json::encode(value)].concat();
-    let sum = digest(&content);
-    [sum.as_bytes(), b"\n", &content].concat().into()
-}
-
-/// Decodes the result of [`encode`]. Returns `None` if it is damaged, and fails if a newer version has written it.
-pub fn decode<T: DeserializeOwned>(path: &str, bytes: &[u8]) -> Result<Option<T>, Failure> {
-    let lines = std::str::from_utf8(bytes)
-        .ok()
-        .and_then(|text| text.split_once('\n'));
-    let Some((_, content)) = lines.filter(|(sum, content)| *sum == digest(content.as_bytes()))
-    else {
-        return Ok(None);
-    };
-
-    let known = content.split_once('\n').filter(|(head, _)| *head == HEAD);
-    match known.and_then(|(_, text)| serde_json::from_str(text).ok()) {
-        Some(value) => Ok(Some(value)),
-        None => Err(Failure::new(
-            Code::UnsupportedArchive,
-            "a newer version has written the long-term states",
-        )
-        .at(path)
-        .action("use a newer version")),
-    }
-}
 
 /// Returns whether the archive has neither an index nor any object of a state. It takes one request.
 pub async fn is_unused(storage: &SharedStorage) -> Result<bool, Failure> {
@@ -83,7 +40,14 @@ pub async fn read(storage: &SharedStorage) -> Result<Index, Failure> {
     if is_unused(storage).await? {
         return Ok(Index::default());
     }
-    let mut index = read_stored(storage).await?;
+    let mut index: Index = match pitr_archive::states::read(storage.as_ref()).await {
+        Err(ArchiveError::Damage(damage)) if !damage.is_newer() => {
+            return Err(Failure::new(Code::ArchiveDamaged, damage.what)
+                .at(format!("{} in {}", damage.object, storage.uri()))
+                .action(rebuild_advice()));
+        }
+        read => read?,
+    };
     if index.generation == 0 {
         let found = find_unindexed(storage).await?;
         found.apply(&mut index);
@@ -94,33 +58,6 @@ pub async fn read(storage: &SharedStorage) -> Result<Index, Failure> {
 /// A trait object, so that this rare case does not deepen the future of every reader.
 fn find_unindexed(storage: &SharedStorage) -> BoxFuture<'_, Result<Unindexed, Failure>> {
     Box::pin(async move { Unindexed::find(storage, &Index::default()).await })
-}
-
-async fn read_stored(storage: &SharedStorage) -> Result<Index, Failure> {
-    for attempt in 0..ATTEMPTS {
-        let Some(generation) = newest(&list(storage).await?) else {
-            return Ok(Index::default());
-        };
-
-        let mut damaged = None;
-        for path in paths(generation) {
-            let Some(bytes) = if_exists(storage.get(&path).await)? else {
-                continue;
-            };
-            match decode::<Index>(&path, &bytes)? {
-                Some(index) if index.generation == generation => return Ok(index),
-                _ => damaged = Some(path),
-            }
-        }
-        if let Some(path) = damaged {
-            let what = "the index of the long-term states is damaged, and has no intact copy";
-            return Err(Failure::new(Code::ArchiveDamaged, what)
-                .at(format!("{path} in {}", storage.uri()))
-                .action(rebuild_advice()));
-        }
-        sleep(PAUSE * attempt).await;
-    }
-    Err(contended(storage))
 }
 
 /// Returns what to do about a damaged index.
@@ -142,11 +79,11 @@ pub async fn update(
     for attempt in 0..ATTEMPTS {
         let stored = read(storage).await?;
         let mut next = stored.clone();
+        Box::pin(losses::recover_policy(storage, &mut next)).await?;
         change(&mut next)?;
         if next == stored && !stored.is_lost() {
             return Ok(next);
         }
-
         next.generation = stored.generation + 1;
         if write(storage, &next).await? {
             if stored.is_lost() {
@@ -156,67 +93,33 @@ pub async fn update(
                     "the index of the long-term states was missing, and was rebuilt from their records: check the policy"
                 );
             }
+            Box::pin(losses::register(storage, &next)).await;
             return Ok(next);
         }
         sleep(PAUSE * attempt).await;
     }
-    Err(contended(storage))
+    let what = "other processes keep changing the index of the long-term states";
+    Err(Failure::new(Code::TruncationRunning, what)
+        .at(storage.uri())
+        .action("run the command again"))
+}
+
+/// Returns whether retention has not deleted a state meanwhile.
+pub async fn contains(storage: &SharedStorage, state: &super::State) -> Result<bool, Failure> {
+    Ok(read(storage).await?.state(&state.folder).is_some())
 }
 
 /// Returns the number of the newest generation, even if that is damaged; zero if there is none.
 pub async fn newest_generation(storage: &SharedStorage) -> Result<u64, Failure> {
-    Ok(newest(&list(storage).await?).unwrap_or(0))
+    let newest = Generations::of(storage.as_ref(), INDEX).newest().await?;
+    Ok(newest.unwrap_or(0))
 }
 
 /// Stores a generation. Returns false if another writer has stored the same or a later one.
 pub async fn write(storage: &SharedStorage, index: &Index) -> Result<bool, Failure> {
-    let ([path, twin], bytes) = (paths(index.generation), encode(index));
-    match storage.put_new(&path, bytes.clone().into()).await {
-        Err(error) if error.kind == StorageErrorKind::AlreadyExists => return Ok(false),
-        written => written?,
-    }
-
-    // The number may have been free only because its generation was already deleted.
-    let listed = list(storage).await?;
-    if newest(&listed) > Some(index.generation) {
-        return Ok(false);
-    }
-    match storage.put_new(&twin, bytes.into()).await {
-        Err(error) if error.kind == StorageErrorKind::AlreadyExists => {}
-        written => written?,
-    }
-
-    // The previous generation stays, so that a concurrent listing finds at least one.
-    for (generation, path) in listed {
-        if generation.saturating_add(1) < index.generation
-            && let Err(error) = storage.delete(&path).await
-        {
-            tracing::debug!(%error, "cannot delete an old index of the long-term states");
-            break;
-        }
-    }
-    Ok(true)
-}
-
-async fn list(storage: &SharedStorage) -> Result<Vec<(u64, String)>, Failure> {
-    let listed = if_exists(storage.list(INDEX_DIR).await)?.unwrap_or_default();
-    let numbered = listed.into_iter().filter_map(|object| {
-        let name = object.path.strip_prefix(INDEX_DIR)?;
-        let generation: u64 = name.strip_suffix(TWIN).unwrap_or(name).parse().ok()?;
-        Some((generation, object.path))
-    });
-    Ok(numbered.collect())
-}
-
-fn newest(listed: &[(u64, String)]) -> Option<u64> {
-    listed.iter().map(|(generation, _)| *generation).max()
-}
-
-fn contended(storage: &SharedStorage) -> Failure {
-    let what = "other processes keep changing the index of the long-term states";
-    Failure::new(Code::TruncationRunning, what)
-        .at(storage.uri())
-        .action("run the command again")
+    let generations = Generations::of(storage.as_ref(), INDEX);
+    let committing = generations.commit(index.generation, encode(index), None);
+    Ok(committing.await?)
 }
 
 #[cfg(test)]
@@ -239,7 +142,7 @@ mod tests {
         set_monthly(&storage, 1).await;
         let index = set_monthly(&storage, 2).await;
 
-        let [path, twin] = paths(index.generation);
+        let [path, twin] = INDEX.paths(index.generation);
         storage.put(&path, "damaged".into()).await.unwrap();
         assert_eq!(read(&storage).await, Ok(index));
 

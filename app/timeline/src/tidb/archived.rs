@@ -4,8 +4,9 @@ use std::path::Path;
 use std::sync::Arc;
 
 use pitr_archive::scratch::Scratch;
+use pitr_archive::verdict::{Facts, Judgement, Purpose};
 use pitr_failure::{Code, Failure};
-use pitr_format::catalog::UnloggedKind;
+use pitr_format::catalog::{Catalog, UnloggedKind};
 use pitr_format::{EncodedRange, Ts, tidb_keys};
 use pitr_foundation::ranges::{self, RawRange};
 use pitr_restore_worker::browse::keys_at;
@@ -16,8 +17,10 @@ use pitr_rows::keys;
 use super::DdlReport;
 use super::jobs::{self, Records, Visitor};
 use crate::plan::{LogState, RestorePlan};
-use crate::snapshot_head::{Head, has_all};
-use crate::{Begin, CheckedState, KeySelection, LogSource, Policy, When, Writing, br};
+use crate::snapshot_head::has_all;
+use crate::{
+    Begin, CheckedState, KeySelection, LogSource, Policy, Timeline, When, Writing, br, catalog,
+};
 
 /// Returns false if the key bounds of the slices and files of a plan rule out a schema of TiDB.
 pub fn may_have_schema(plan: &RestorePlan) -> bool {
@@ -79,7 +82,41 @@ pub(crate) async fn examine(
             "sidecars before 0.2.1 did not log the rows that {job} may have rewritten"
         ));
     }
-    Ok(Some(judgement.report))
+    let mut report = judgement.report;
+    report.examined = (since, at);
+    // An index that was ingested and dropped again is missing at the times in between.
+    if report.is_clean()
+        && report.ingests.is_empty()
+        && !log.changes_only
+        && !log.timeline.is_read_only
+        && has_schema_change(&state.trust(Purpose::Keys))
+        && part.trust(Purpose::Schema).require().is_ok()
+    {
+        let note = |catalog: &mut Catalog| catalog.put_logged_ddl(&[(since.get(), at.get())]);
+        Box::pin(catalog::record_if_writable(log.timeline.archive(), note)).await;
+    }
+    Ok(Some(report))
+}
+
+/// Returns whether reading the DDL jobs could improve a verdict.
+pub(crate) fn has_schema_change(verdict: &Judgement) -> bool {
+    verdict
+        .gaps()
+        .any(|gap| gap.cause.is_unlogged(UnloggedKind::SchemaChange))
+}
+
+/// Reads the DDL jobs up to a time for a command that restores nothing, if they matter. Without a key, the facts stay as they are.
+pub(crate) async fn review(timeline: &Timeline, at: Ts, facts: &mut Facts) {
+    if has_schema_change(&facts.judge(at))
+        && let Ok(mut state) = LogSource::at(timeline.clone(), When::at(at)).open().await
+    {
+        let temp_dir = timeline.temp_dir.clone().unwrap_or_else(std::env::temp_dir);
+        state.review_schema_changes(&temp_dir).await;
+        match state.ddl() {
+            Some(report) if !report.is_clean() || report.ingests.is_empty() => report.add_to(facts),
+            _ => {}
+        }
+    }
 }
 
 /// The keys that are judged, in their order; none if the log lacks the version of the schema.
@@ -102,7 +139,7 @@ fn keys_in(logged: &[RawRange]) -> Vec<RawRange> {
 /// Some keys of the same state.
 fn source_of(state: &CheckedState, log: &LogState, keys: Vec<RawRange>) -> LogSource {
     let begin = match &log.whole_base {
-        _ if state.long_term().is_some() => Begin::Newest,
+        _ if state.long_term().is_some() => Begin::LongTerm,
         Some(base) if base.storage.uri() == log.timeline.storage().uri() => {
             Begin::Preferred(base.ts)
         }
@@ -124,17 +161,12 @@ fn source_of(state: &CheckedState, log: &LogState, keys: Vec<RawRange>) -> LogSo
 
 /// Returns the time up to which the snapshot of a state has what was ingested. A derived one has only what its predecessor had.
 fn complete_until(state: &CheckedState, log: &LogState) -> Ts {
-    if let Some(long_term) = state.long_term() {
-        let head = serde_json::from_str::<Head>(&long_term.head).ok();
-        let made_from = head.and_then(|head| head.made_from);
-        return made_from.map_or(long_term.at, Ts::new);
-    }
-    let Some(origin) = state.verdict().and_then(|verdict| verdict.origin) else {
-        return Ts::ZERO;
+    let origin = match state.trust(Purpose::Keys).origin {
+        Some(origin) if !origin.is_long_term => origin,
+        other => return other.map_or(Ts::ZERO, |origin| origin.based_on),
     };
-
-    // `based_on` is too early once retention has deleted that snapshot. But none is derived across a recorded change, and a truncation
-    // deletes those records.
+    // `based_on` is too early once retention has deleted that snapshot. But none is derived across a recorded change unless its jobs
+    // have ingested nothing, and a truncation deletes those records.
     let catalog = log.timeline.archive().catalog();
     let recorded = (catalog.unlogged.iter())
         .filter(|change| change.kind == UnloggedKind::SchemaChange && change.to <= origin.at)

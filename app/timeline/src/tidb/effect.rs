@@ -1,8 +1,6 @@
 //! What each kind of DDL job does besides transactions. Source: pingcap/tidb `pkg/ddl`.
 
-use pitr_archive::verdict::{Cause, Gap};
 use pitr_format::Ts;
-use pitr_format::catalog::UnloggedKind;
 use pitr_rows::job::JobKind;
 
 /// From the submission of a job to its end, which is [`Ts::MAX`] while it is running.
@@ -37,11 +35,4 @@ pub(super) fn of(kind: JobKind) -> Effect {
         JobKind(1..=45 | 47..=60 | 63..=65 | 67..=74 | 78 | 81..=84) => Effect::Logged,
         _ => Effect::Unknown,
     }
-}
-
-/// Returns whether a gap is an ingest that the stores have counted during one of the jobs that ingest the entries of indexes.
-pub fn is_ingest_of(jobs: &[Period], gap: &Gap) -> bool {
-    let overlaps = |(start, end): &Period| *start <= gap.up_to && gap.after <= *end;
-    matches!(gap.cause, Cause::Unlogged(change) if change.kind == UnloggedKind::Ingest)
-        && jobs.iter().any(overlaps)
 }

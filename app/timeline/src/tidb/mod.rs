@@ -7,8 +7,8 @@
 //! | `archived`, `jobs` | for a restore, which judges each job that has finished since its snapshot |
 //! | `rebuild` | the SQL for indexes whose entries were ingested |
 //!
-//! The coordinator sees only the kind of a job, and older versions recorded every schema change. So `status`, retention, derived
-//! snapshots and standbys may take a time for inexact that a restore proves to be exact.
+//! The coordinator sees only the kind of a job, and older versions recorded every schema change. So a reader that finds only harmless
+//! jobs records that in the catalog, for `status`, retention, derived snapshots and standbys.
 
 mod archived;
 mod effect;
@@ -19,9 +19,9 @@ mod schema_steps;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use self::archived::examine;
 pub use self::archived::may_have_schema;
-pub use self::effect::{Period, is_ingest_of};
+pub(crate) use self::archived::{examine, has_schema_change, review};
+pub use self::effect::Period;
 pub use self::jobs::doubt_about;
 pub use self::report::{DdlReport, RunningJob, unreadable};
 pub use self::schema_steps::are_all_logged;

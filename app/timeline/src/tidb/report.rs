@@ -1,13 +1,13 @@
 //! What DDL statements have left to do after a restore.
 
-use pitr_archive::verdict::{Cause, Gap};
+use pitr_archive::verdict::{Cause, Facts, Gap};
 use pitr_failure::{Code, Failure};
 use pitr_format::catalog::UnloggedKind;
 use pitr_foundation::time::Shown;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::effect::{Period, is_ingest_of};
+use super::effect::Period;
 
 /// Indexes, jobs and doubts that a message names.
 const MAX_NAMED: usize = 3;
@@ -29,6 +29,9 @@ pub struct DdlReport {
     /// When the jobs ran that have ingested files.
     #[serde(skip)]
     pub(super) ingests: Vec<Period>,
+    /// The interval whose jobs were read.
+    #[serde(skip)]
+    pub(super) examined: Period,
 }
 
 /// A DDL job that had not finished.
@@ -47,18 +50,22 @@ impl DdlReport {
         self.incomplete_indexes.is_empty() && self.running_jobs.is_empty() && self.doubts.is_empty()
     }
 
-    /// Returns whether [`DdlReport::failure`] is the better description of a gap.
-    ///
-    /// The counters of the stores do not show what was ingested, so a clean report never explains an ingest.
-    pub(crate) fn explains(&self, gap: &Gap) -> bool {
-        match gap.cause {
-            Cause::Unlogged(change) => match change.kind {
-                UnloggedKind::SchemaChange => true,
-                UnloggedKind::Ingest => !self.is_clean() && is_ingest_of(&self.ingests, gap),
-                UnloggedKind::RangeDelete => false,
-            },
-            _ => false,
+    /// Makes it an input of the verdict on the examined state.
+    pub(crate) fn add_to(&self, facts: &mut Facts) {
+        let (_, at) = self.examined;
+        match self.failure() {
+            Some(failure) => facts
+                .gaps
+                .push(Gap::new((at.prev(), at), Cause::Ddl(failure.what))),
+            None => facts.logged_ddl.push(self.examined),
         }
+    }
+
+    /// Returns whether [`DdlReport::failure`] is the better description of a gap.
+    pub(crate) fn explains(&self, gap: &Gap) -> bool {
+        matches!(gap.cause, Cause::Ddl(_))
+            || gap.cause.is_unlogged(UnloggedKind::SchemaChange)
+            || (!self.is_clean() && gap.is_ingest_of(&self.ingests))
     }
 
     /// Why the restore is not verified, and what to do.

@@ -2,6 +2,7 @@
 //! names, so a span may be wider than the records are.
 
 use pitr_archive::inspect::{self, Kind, Name};
+use pitr_archive::layout;
 use pitr_failure::Exit;
 use pitr_foundation::time;
 use pitr_storage::ObjectInfo;
@@ -47,6 +48,8 @@ struct Object {
     path: String,
     /// Type of object.
     kind: Kind,
+    /// Its name in the table of stored objects, which is more precise than `kind`; null if it belongs to no archive.
+    object_type: Option<&'static str>,
     /// Its size.
     bytes: u64,
     /// The store that wrote it.
@@ -90,6 +93,7 @@ pub async fn run(args: Args) -> Outcome {
 impl From<(ObjectInfo, Name)> for Object {
     fn from((found, name): (ObjectInfo, Name)) -> Self {
         Object {
+            object_type: layout::find(&found.path).map(|object| object.name),
             path: found.path,
             kind: name.kind,
             bytes: found.size,
@@ -110,7 +114,10 @@ fn text(report: &Report) -> String {
     lines.extend(report.objects.iter().map(|object| {
         format!(
             "{:<18} {:>10}  {:<29}  {:<29}  {}",
-            object.kind.as_str(),
+            object
+                .object_type
+                .filter(|_| object.kind == Kind::Other)
+                .unwrap_or(object.kind.as_str()),
             output::bytes(object.bytes),
             local(object.earliest.as_ref()),
             local(object.newest_record()),

@@ -57,7 +57,7 @@ fn a_process_with_a_storage_that_stalls() {
 }
 
 async fn run(config: Config, flag: PathBuf, stall: Duration) {
-    let open: serve::OpenStorage = Arc::new(move |info: &StreamBackupTaskInfo| {
+    let open: pitr_capture::OpenStorage = Arc::new(move |info: &StreamBackupTaskInfo| {
         let faulty = FaultyStorage::new(storage::open_task(info)?, FaultPlan::none());
         tokio::spawn(follow(flag.clone(), stall, faulty.clone()));
         Ok(faulty)

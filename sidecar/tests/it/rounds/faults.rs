@@ -35,7 +35,8 @@ async fn faulty_round(seed: u64, when: When) {
     let config = Config::parse(&sidecar::config(&source)).unwrap();
     let (stop, stopped) = watch::channel(false);
     let storage = faulty.clone();
-    let open: serve::OpenStorage = Arc::new(move |_: &StreamBackupTaskInfo| Ok(storage.clone()));
+    let open: pitr_capture::OpenStorage =
+        Arc::new(move |_: &StreamBackupTaskInfo| Ok(storage.clone()));
     let serving = tokio::spawn(serve::serve_with(config, stopped, open));
 
     let load = Load::start(&source, seed).await;

@@ -7,8 +7,9 @@ use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
 use pitr_format::object_name::snapshot_file;
 use pitr_storage::SharedStorage;
+use pitr_timeline::base::{Snapshot, read_list};
 use pitr_timeline::states::store::INDEX_DIR;
-use pitr_timeline::states::{self, Index, STATES_DIR, names, open, store};
+use pitr_timeline::states::{self, Index, STATES_DIR, names, store};
 use pitr_timeline::{Begin, catalog, snapshot_folders};
 
 use super::expected::Expected;
@@ -120,7 +121,10 @@ impl Checks<'_> {
     pub async fn files(&self) -> Result<BTreeMap<String, Vec<Ts>>, Violation> {
         let (storage, mut files) = (self.shared(), BTreeMap::<String, Vec<Ts>>::new());
         for state in self.index().await?.states {
-            for file in succeed(open::list(&storage, &state).await)?.meta.files {
+            for file in succeed(read_list(&storage, &Snapshot::of_state(&state)).await)?
+                .meta
+                .files
+            {
                 let path = snapshot_file(&state.folder, &file.name);
                 files.entry(path).or_default().push(state.at);
             }
@@ -160,7 +164,7 @@ impl Checks<'_> {
     pub async fn require_two_generations(&self) -> Result<(), Violation> {
         let newest = self.index().await?.generation;
         let allowed = [newest.saturating_sub(1), newest]
-            .map(store::paths)
+            .map(|generation| store::INDEX.paths(generation))
             .concat();
         let contents = self.storage.contents();
         let mut paths = contents.objects.keys();

@@ -89,7 +89,7 @@ impl Run<'_> {
                 }
             }
             Event::DamagedIndex => {
-                let [path, twin] = store::paths(self.source().index().await?.generation);
+                let [path, twin] = store::INDEX.paths(self.source().index().await?.generation);
                 let mut contents = storage.contents();
                 if contents.objects.contains_key(&twin) {
                     contents.harm(&path, Some("damaged".into()));

@@ -185,6 +185,9 @@ impl Run<'_> {
         succeed(self.world.host().run_again(&mut self.job).await)?;
         succeed(self.world.host().run(StateVerifications::new()).await)?;
         Box::pin(self.check_retention(&before, is_calm)).await?;
+        if self.plan.has_copy {
+            Box::pin(self.truncate_copy()).await?;
+        }
         // After a fault, a state may lack its record until the next truncation, and only the index knows it.
         if is_calm && events.contains(&Event::LostIndex) {
             Box::pin(self.lose_index()).await?;
@@ -256,10 +259,15 @@ impl Run<'_> {
     async fn copy(&mut self) -> Result<(), Violation> {
         let copier = self.world.copier();
         succeed(Box::pin(copier.run()).await.and_then(|pass| pass.judge()))?;
-        let period = Duration::from_millis(RETENTION_MS);
-        succeed(Box::pin(copier.apply_retention(period)).await)?;
-
         self.expected_in_copy.copy_from(&self.expected);
+        Ok(())
+    }
+
+    /// It follows the source, because a copy without the key retains the log of each state that has yet to arrive.
+    async fn truncate_copy(&mut self) -> Result<(), Violation> {
+        Box::pin(self.copy()).await?;
+        let period = Duration::from_millis(RETENTION_MS);
+        succeed(Box::pin(self.world.copier().apply_retention(period)).await)?;
         self.expected_in_copy.expire(self.now());
         let copy = self.checks(&self.world.second_copy);
         copy.require_states(&self.expected_in_copy).await?;

@@ -2,7 +2,7 @@
 
 use pitr_failure::Failure;
 use pitr_format::Ts;
-use pitr_timeline::{CheckedState, LogSource, When};
+use pitr_timeline::{CheckedState, LogSource, Purpose, When};
 
 use super::{DATABASE_ID, catalog_key, comparable, row_key, row_value};
 use crate::{Invariant, Violation, World};
@@ -123,7 +123,8 @@ impl World {
             running.map(|job| job.submitted.prev().get()),
             running.is_some(),
         );
-        if found != expected || (running.is_some() && state.why_unverified().is_none()) {
+        if found != expected || (running.is_some() && state.trust(Purpose::Keys).require().is_ok())
+        {
             let what = format!("the running DDL job at {at} is {running:?}, but got {report:?}");
             return Invariant::RightOrRefused.violated(what);
         }

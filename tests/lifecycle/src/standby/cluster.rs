@@ -24,7 +24,7 @@ use pitr_standby::cluster::{
     StandbyCluster,
 };
 use pitr_timeline::no_target::NoTarget;
-use pitr_timeline::{LogSource, Timeline, When, Writing};
+use pitr_timeline::{LogSource, Purpose, Timeline, When, Writing};
 use tokio::sync::Notify;
 
 use super::write_records::WriteRecords;
@@ -405,7 +405,7 @@ impl Lease for ModelCluster {
                 .write_to(self, Writing::default(), options, Arc::default())
                 .await?;
             Ok(Some(Loaded {
-                problem: state.known_missing_changes(),
+                problem: state.trust(Purpose::Standby).require().err(),
                 state,
                 keys: 0,
                 volumes: Vec::new(),

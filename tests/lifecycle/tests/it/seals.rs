@@ -303,8 +303,7 @@ fn a_time_without_a_seal_is_unknown_and_its_log_file_without_a_meta_is_named() {
 fn missing_changes(world: &World, at: Ts) -> Option<Failure> {
     let source = LogSource::at(timeline(world), When::at(at));
     let state = world.block_on(source.open()).unwrap();
-    assert_eq!(state.why_unverified(), state.missing_changes());
-    state.missing_changes()
+    state.trust(pitr_timeline::Purpose::Keys).require().err()
 }
 
 #[test]

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures::stream::{self, StreamExt};
+use pitr_capture::OpenStorage;
 use pitr_cluster::net::status_address;
 use pitr_cluster::tasks::Task;
 use pitr_coordinator::own_log::{FlushCounts, OwnLog, read_metrics};
@@ -19,7 +20,6 @@ use pitr_proto::metapb::Store;
 use tokio::time::{Instant, timeout};
 
 use super::store_flushes::{FlushTrouble, StoreFlushes};
-use crate::serve::OpenStorage;
 
 /// How often the stores are judged at most, by the readings of other loops.
 const MIN_POLL_INTERVAL: Duration = Duration::from_secs(10);

@@ -1,6 +1,7 @@
 //! Reports that GC has passed the checkpoint of TiKV's own log, which TiKV does not check. As with a sidecar, the report in PD makes the
 //! coordinator continue the log after the gap.
 
+use pitr_capture::OpenStorage;
 use pitr_capture::broken_task::{self, GAP_CODE};
 use pitr_cluster::tasks::Task;
 use pitr_failure::Failure;
@@ -8,7 +9,6 @@ use pitr_format::Ts;
 use pitr_foundation::cluster::Cluster;
 use pitr_operations::log::lost_history;
 
-use crate::serve::OpenStorage;
 use crate::serve::reporting::task_reporter::TaskReporter;
 
 /// Stands for "no store" where a store id is asked for.

@@ -22,6 +22,7 @@ use std::sync::Arc;
 
 use pitr_authority::claim::Periods;
 use pitr_budget::MemoryBudget;
+use pitr_capture::OpenStorage;
 use pitr_cluster::tls::Security;
 use pitr_failure::Failure;
 use tokio::sync::watch;
@@ -32,8 +33,8 @@ use super::jobs::JobRunner;
 use super::reporting::recovery_windows::RecoveryWindows;
 use super::reporting::{Reports, cluster_watch};
 use super::startup::{connect_to_pd, introduce_coordinator, startup_check};
-use super::{OpenStorage, stopped};
 use crate::config::Config;
+use crate::serve::stop::stopped;
 use announcement::Announcement;
 use task_watcher::TaskWatcher;
 

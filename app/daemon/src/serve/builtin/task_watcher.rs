@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use pitr_capture::OpenStorage;
 use pitr_capture::task_state::StateOnStore;
 use pitr_cluster::pd::is_history_lost;
 use pitr_cluster::tasks::{Task, TaskError, TaskEvent};
@@ -19,7 +20,7 @@ use super::gap_report::GapReport;
 use super::stopped_task;
 use crate::serve::reporting::task_reporter::TaskReporter;
 use crate::serve::reporting::{BackgroundTask, Reports};
-use crate::serve::{OpenStorage, stopped};
+use crate::serve::stop::stopped;
 
 /// How often the checkpoints are read.
 const CHECKPOINT_POLL_INTERVAL: Duration = Duration::from_secs(2);

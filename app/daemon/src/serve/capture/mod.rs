@@ -17,6 +17,7 @@ mod store_regions;
 
 use std::sync::Arc;
 
+use pitr_capture::OpenStorage;
 use pitr_capture::host::Host;
 use pitr_capture::store_seat::StoreSeat;
 use pitr_cluster::regions::Hints;
@@ -25,7 +26,6 @@ use pitr_observer::Env;
 use pitr_operations::preflight::Exception;
 use pitr_proto::metapb;
 
-use super::OpenStorage;
 use super::jobs::JobRunner;
 use super::reporting::Reports;
 use crate::config::LogBackupConfig;

@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use pitr_authority::claim::Periods;
 use pitr_authority::claim::grants::GrantedClaims;
 use pitr_authority::claim::renewal::{ClaimRenewal, release};
+use pitr_capture::OpenStorage;
 use pitr_coordinator::claims::{Held, Sidecars};
 use pitr_coordinator::directory::Endpoint;
 use pitr_coordinator::leadership::{Beside, Coordinated};
@@ -23,7 +24,6 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::small_objects::{Renewed, SmallObjects};
-use crate::serve::OpenStorage;
 
 /// How often the sidecars get new grants.
 const GRANT_INTERVAL: Duration = Duration::from_secs(1);

@@ -75,7 +75,11 @@ impl AssignedJobs {
 
             let task = assignment.task.clone();
             tracing::info!(task = task.name, "running the background jobs");
-            let jobs = self.runner.clone().run_for_archive(task).boxed();
+            let jobs = self
+                .runner
+                .clone()
+                .run_for_archive(task, assignment.others.clone())
+                .boxed();
             // A panic must not skip the release, or the next process would never get the lock.
             let jobs = AssertUnwindSafe(jobs).catch_unwind();
             tokio::select! {

@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use pitr_capture::OpenStorage;
 use pitr_cluster::backoff::Backoff;
 use pitr_cluster::etcd::EtcdError;
 use pitr_cluster::tasks::import_events::{self, Import, ImportEvent};
@@ -13,7 +14,6 @@ use pitr_format::Ts;
 use pitr_foundation::cluster::Cluster;
 use tokio::time::sleep;
 
-use crate::serve::OpenStorage;
 use crate::serve::foreign_imports;
 
 pub(super) struct ImportGaps {

@@ -6,6 +6,7 @@ mod assigned_jobs;
 mod blind_stores;
 mod import_gaps;
 mod key_cache;
+mod peers;
 mod pending_checkpoints;
 mod precedence;
 mod roles;
@@ -31,8 +32,8 @@ use tokio::time::timeout;
 
 use super::jobs::JobRunner;
 use super::reporting::Reports;
-use super::stopped;
 use crate::config::Config;
+use crate::serve::stop::stopped;
 use crate::storage;
 use archive_claims::ArchiveClaims;
 use assigned_jobs::AssignedJobs;

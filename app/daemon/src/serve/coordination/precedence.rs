@@ -3,36 +3,39 @@
 use std::collections::BTreeMap;
 
 use pitr_authority::election::{BEAT, COORDINATORS, Candidate};
+use pitr_authority::process::host_name;
 use pitr_cluster::tasks::{Task, TaskEvent};
 use pitr_failure::Failure;
 use pitr_foundation::cluster::Cluster;
 use pitr_foundation::storage::uri_of_task;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::key_cache::{self, CachedKeys};
+use super::peers::{Announced, Peers};
 use super::roles::{Election, Place, Ranks, Roles};
 use crate::config::Config;
-use crate::serve::stopped;
+use crate::serve::jobs::Settings;
+use crate::serve::stop::stopped;
 
 /// Lease in hex → an [`Announcement`] as JSON.
 const RANKS: &str = "/tikv-pitr/v1/precedence/";
 
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 struct Announcement {
     /// The ID of the process.
     daemon: String,
     ranks: Ranks,
+    settings: Announced,
 }
 
 pub(super) struct Precedence {
     cluster: Cluster,
     config: Config,
     daemon: String,
-    /// The ranks of this process.
-    own: watch::Sender<Ranks>,
+    own: watch::Sender<Announcement>,
     roles: watch::Sender<Roles>,
 }
 
@@ -42,7 +45,7 @@ impl Precedence {
             cluster: cluster.clone(),
             config: config.clone(),
             daemon: daemon.to_owned(),
-            own: watch::Sender::new(Ranks::new()),
+            own: watch::Sender::new(Announcement::default()),
             roles: watch::Sender::new(Roles::default()),
         }
     }
@@ -76,6 +79,7 @@ impl Precedence {
         mut announcements: watch::Receiver<CachedKeys>,
         mut candidates: watch::Receiver<CachedKeys>,
     ) {
+        let mut peers = Peers::default();
         let mut task_events = self.cluster.tasks.events();
         let mut election = Election {
             daemon: self.daemon.clone(),
@@ -86,8 +90,19 @@ impl Precedence {
                 Some(event) = task_events.recv() => update_tasks(&mut election.tasks, event),
                 _ = announcements.changed() => {}
                 _ = candidates.changed() => {}
+                // The settings of an ended process may expire.
+                () = sleep(10 * BEAT) => {}
             }
-            election.ranks = decode_ranks(&announcements.borrow_and_update());
+            election.ranks.clear();
+            let mut running = Vec::new();
+            for key in announcements.borrow_and_update().iter() {
+                if let Ok(found) = serde_json::from_slice::<Announcement>(&key.value) {
+                    let ranks = election.ranks.entry(found.daemon.clone()).or_default();
+                    ranks.extend(found.ranks);
+                    running.push((found.daemon, key.create_revision, found.settings));
+                }
+            }
+            peers.update(running, Instant::now());
             election.queue = decode_queue(&candidates.borrow_and_update());
 
             // The announcement of a process that stops may disappear before its place, which must not interrupt the jobs behind it.
@@ -97,19 +112,37 @@ impl Precedence {
                 .retain(|daemon| queue.iter().any(|place| place.daemon == *daemon));
             election.announcers.extend(election.ranks.keys().cloned());
 
-            let own = ranks(&self.config, &election.tasks);
-            election.ranks.insert(self.daemon.clone(), own.clone());
+            let settings = election.tasks.values().filter_map(|task| {
+                Some((
+                    uri_of_task(&task.info),
+                    Settings::of(&self.config, task, host_name())?,
+                ))
+            });
+            let own = Announcement {
+                daemon: self.daemon.clone(),
+                ranks: ranks(&self.config, &election.tasks),
+                settings: settings.collect(),
+            };
+            election
+                .ranks
+                .insert(self.daemon.clone(), own.ranks.clone());
+            let mut roles = election.roles();
+            for (uri, assignment) in &mut roles.assignments {
+                if let Some(own) = own.settings.get(uri) {
+                    assignment.others = peers.others(uri, own);
+                }
+            }
             send_if_changed(&self.own, own);
-            send_if_changed(&self.roles, election.roles());
+            send_if_changed(&self.roles, roles);
         }
     }
 
     /// `announced` is what PD has, and its key.
-    async fn keep_announced(&self, announced: &mut Option<(Ranks, Candidate)>) {
+    async fn keep_announced(&self, announced: &mut Option<(Announcement, Candidate)>) {
         let mut own = self.own.subscribe();
         loop {
-            let ranks = own.borrow_and_update().clone();
-            if let Err(failure) = self.announce(ranks, announced).await {
+            let current = own.borrow_and_update().clone();
+            if let Err(failure) = self.announce(current, announced).await {
                 tracing::debug!(reason = failure.one_line(), "cannot announce the ranks");
             }
             tokio::select! {
@@ -121,25 +154,23 @@ impl Precedence {
 
     async fn announce(
         &self,
-        ranks: Ranks,
-        announced: &mut Option<(Ranks, Candidate)>,
+        announcement: Announcement,
+        announced: &mut Option<(Announcement, Candidate)>,
     ) -> Result<(), Failure> {
         if let Some((known, key)) = announced.as_mut()
-            && *known == ranks
+            && *known == announcement
             && key.beat().await
         {
             return Ok(());
         }
 
         // The new key precedes the removal of the old one, so that no other process takes over in between.
-        let previous = if ranks.is_empty() {
+        let previous = if announcement.ranks.is_empty() {
             announced.take()
         } else {
-            let daemon = self.daemon.clone();
-            let announcement = Announcement { daemon, ranks };
             let value = serde_json::to_string(&announcement).map_err(Failure::internal)?;
             let key = Candidate::stand(self.cluster.etcd.clone(), RANKS, &value).await?;
-            announced.replace((announcement.ranks, key))
+            announced.replace((announcement, key))
         };
         if let Some((_, key)) = previous {
             key.resign().await;
@@ -165,17 +196,6 @@ fn update_tasks(tasks: &mut BTreeMap<String, Task>, event: TaskEvent) {
         }
         TaskEvent::Paused(_) | TaskEvent::Resumed(_) | TaskEvent::Disconnected(_) => {}
     }
-}
-
-/// Ignores values that cannot be decoded.
-fn decode_ranks(keys: &CachedKeys) -> BTreeMap<String, Ranks> {
-    let mut all = BTreeMap::<String, Ranks>::new();
-    for key in keys {
-        if let Ok(found) = serde_json::from_slice::<Announcement>(&key.value) {
-            all.entry(found.daemon).or_default().extend(found.ranks);
-        }
-    }
-    all
 }
 
 fn decode_queue(keys: &CachedKeys) -> Vec<Place> {
@@ -204,8 +224,9 @@ fn rank(config: &Config, task: &Task) -> usize {
     let weights = [
         (100, protects),
         (40, protects && config.retention.is_some()),
-        (10, protects && config.copy.url.is_some()),
-        (10, protects && config.br_backups.is_some()),
+        // Unlike a period, these cannot be taken over from another process.
+        (50, protects && config.copy.url.is_some()),
+        (50, protects && config.br_backups.is_some()),
         (5, protects && config.has_keep_policy()),
         (
             1,

@@ -9,6 +9,8 @@ use pitr_cluster::tasks::Task;
 use pitr_foundation::storage::uri_of_task;
 use tokio::sync::watch;
 
+use crate::serve::jobs::Settings;
+
 /// The weight of the settings that a process has for each archive, by its URI. Without settings there is no entry.
 pub(super) type Ranks = BTreeMap<String, usize>;
 
@@ -27,6 +29,8 @@ pub(super) struct Assignment {
     pub task: Task,
     /// The lease of this process's place in the election.
     pub lease: i64,
+    /// The settings of other processes that differ from those of this one.
+    pub others: Vec<Settings>,
 }
 
 /// A place in the election of the coordinator.
@@ -66,7 +70,14 @@ impl Election {
                 && place.daemon == self.daemon
             {
                 let (task, lease) = (task.clone(), place.lease);
-                assignments.insert(uri, Assignment { task, lease });
+                assignments.insert(
+                    uri,
+                    Assignment {
+                        task,
+                        lease,
+                        others: Vec::new(),
+                    },
+                );
             }
         }
 

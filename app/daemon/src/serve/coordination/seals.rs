@@ -6,6 +6,7 @@ use std::time::Duration;
 use pitr_archive::Env;
 use pitr_archive::seals::Sealer;
 use pitr_authority::archive_identity;
+use pitr_capture::OpenStorage;
 use pitr_cluster::tasks::Task;
 use pitr_coordinator::witness::{SealOutcome, Sealers};
 use pitr_failure::Failure;
@@ -20,7 +21,6 @@ use tokio::sync::Mutex;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use crate::serve::OpenStorage;
 use crate::serve::own_thread::on_own_thread;
 
 /// Pause after a failure. The next seal makes up for the time.

@@ -1,6 +1,7 @@
 //! What the coordinator asks when a task is paused, when GC has removed history that it needs, and before its checkpoint rises.
 
 use futures::future::BoxFuture;
+use pitr_capture::OpenStorage;
 use pitr_cluster::tasks::Task;
 use pitr_coordinator::leadership::{LostHistory, PauseCause, TaskRecovery};
 use pitr_failure::Failure;
@@ -11,7 +12,6 @@ use pitr_operations::log::{self, lost_history};
 use pitr_operations::preflight::hazards;
 
 use super::pending_checkpoints::PendingCheckpoints;
-use crate::serve::OpenStorage;
 
 pub(super) struct LogRecovery {
     pub cluster: Cluster,

@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use pitr_authority::archive_identity;
+use pitr_capture::OpenStorage;
 use pitr_cluster::net::status_address;
 use pitr_cluster::tasks::import_events::{self, ImportEvent};
 use pitr_cluster::tasks::{Task, imports};
@@ -37,7 +38,6 @@ use tokio::time::{Instant, sleep};
 use super::blind_stores::{BlindStores, Blindness};
 use super::pending_checkpoints::{PendingCheckpoint, PendingCheckpoints};
 use crate::config::Config;
-use crate::serve::OpenStorage;
 use crate::serve::own_thread::on_own_thread;
 use crate::storage;
 

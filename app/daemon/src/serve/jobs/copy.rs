@@ -13,7 +13,7 @@ use pitr_operations::status::copies::{self, CopyRecord};
 
 use super::host::TaskHost;
 use super::upkeep::Upkeep;
-use crate::config::{ByteSize, Config, Span};
+use crate::config::{ByteSize, Config};
 use crate::storage;
 
 const FIRST_RUN_DELAY: Duration = Duration::from_secs(1);
@@ -23,12 +23,14 @@ const IDLE_PAUSE: Duration = Duration::from_secs(24 * 3600);
 pub(super) struct CopyJob {
     pause: Duration,
     max_retry_pause: Duration,
+    retention: Option<Duration>,
 }
 
 impl CopyJob {
-    pub fn new(config: &Config, task: &Task) -> Option<Self> {
+    pub fn new(config: &Config, task: &Task, retention: Option<Duration>) -> Option<Self> {
         config.protects(task).then(|| CopyJob {
             pause: FIRST_RUN_DELAY,
+            retention,
             max_retry_pause: config.copy.interval.get(),
         })
     }
@@ -61,7 +63,7 @@ impl Job<TaskHost> for CopyJob {
             .await?
             .filter(|record| record.copy == uri)
             .unwrap_or_else(|| CopyRecord::new(uri));
-        let host = host.clone();
+        let (host, retention) = (host.clone(), self.retention);
         runner
             .memory
             .run_continuously(async move |workspace| {
@@ -87,7 +89,7 @@ impl Job<TaskHost> for CopyJob {
                 };
                 let schedule = Schedule {
                     interval,
-                    retention: config.retention.map(Span::get),
+                    retention,
                 };
                 copies::record(&runner.cluster, &archive, &series.record()).await?;
                 loop {

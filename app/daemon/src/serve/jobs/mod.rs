@@ -10,18 +10,22 @@ mod copy;
 mod hazards;
 mod host;
 mod memory;
-mod missing_retention;
+mod missing_work;
 mod record;
 mod results;
 mod runner;
+mod settings;
 mod upkeep;
 
 use std::sync::Arc;
+use std::time::Duration;
 
+use futures::future::join_all;
 use pitr_archive::sorted::StoreMetas;
 use pitr_archive::sorted::pace::Limits;
 use pitr_authority::process::host_name;
 use pitr_budget::MemoryBudget;
+use pitr_capture::OpenStorage;
 use pitr_cluster::tasks::Task;
 use pitr_foundation::cluster::Cluster;
 use pitr_jobs::{
@@ -33,7 +37,7 @@ use pitr_operations::log::job_reports::JobSettings;
 use pitr_operations::snapshot::derived_snapshot::growth::MIN_CHANGES;
 use pitr_storage::cloud::ConnectionPool;
 
-use super::OpenStorage;
+pub(super) use self::settings::Settings;
 use super::reporting::Reports;
 use crate::config::Config;
 use crate::storage;
@@ -41,7 +45,7 @@ use copy::CopyJob;
 use hazards::{PlaintextCheck, VersionCheck};
 use host::{SnapshotReporting, TaskHost};
 use memory::JobMemory;
-use missing_retention::MissingRetention;
+use missing_work::MissingWork;
 use upkeep::Upkeep;
 
 /// What the jobs of all tasks share. Clones share the memory.
@@ -75,9 +79,11 @@ impl JobRunner {
         }
     }
 
-    /// Runs the jobs of an archive that is assigned to this process, until the future is dropped.
-    pub async fn run_for_archive(self, task: Task) {
-        let previous = record::previous(&self.cluster, &task, None).await;
+    /// Runs the jobs of an archive that is assigned to this process, until the future is dropped. `others` are the settings of
+    /// other processes.
+    pub async fn run_for_archive(self, task: Task, others: Vec<Settings>) {
+        let mut previous = record::previous(&self.cluster, &task, None).await;
+        previous.jobs.retain(|job| !missing_work::has_reported(job));
         let host = TaskHost::new(self, task, None, previous.jobs);
         let TaskHost { runner, task, .. } = &host;
         let config = &runner.config;
@@ -93,27 +99,38 @@ impl JobRunner {
         let derived = config
             .snapshot_from_archive_after
             .map(|growth| DerivedSnapshots::new(growth.get(), MIN_CHANGES, flush_interval));
-        let retention = match config.retention {
-            Some(period) if is_protected => Some(
-                RetentionJob::new(period.get(), flush_interval)
-                    .with_br_backups(config.br_backups.is_some())
-                    .with_policy(config.keep_policy()),
-            ),
-            _ => None,
+        let (merged, mut settings) = match Settings::of(config, task, host_name()) {
+            Some(own) => own.merge(&others),
+            None => (Settings::default(), Settings::inherit(previous.settings)),
         };
-        let missing_retention =
-            MissingRetention::new(&previous.settings, flush_interval).filter(|_| !is_protected);
-        let settings = match missing_retention {
-            Some(_) => previous.settings,
-            None => JobSettings {
-                host: host_name(),
-                retention_seconds: config
-                    .retention
-                    .filter(|_| is_protected)
-                    .map(|period| period.get().as_secs()),
-            },
-        };
-        let br_backups = runner.br_backups().filter(|_| is_protected);
+        if settings.configured.is_empty() {
+            settings.host = host_name();
+        }
+        for conflict in &settings.conflicts {
+            tracing::warn!(task = task.name, "{conflict}");
+        }
+        let mut missing = merged.missing(&settings);
+        // These also run without `-s`.
+        missing.retain(|(job, _)| match job {
+            Upkeep::Snapshots => derived.is_none(),
+            Upkeep::Verification => verify_interval.is_zero(),
+            _ => true,
+        });
+        let is_missing = |job| missing.iter().any(|(other, _)| *other == job);
+        let retention = merged.retention_seconds.map(|seconds| {
+            RetentionJob::new(Duration::from_secs(seconds), flush_interval)
+                .with_br_backups(config.br_backups.is_some() || is_missing(Upkeep::BrBackups))
+                .with_policy(merged.policy())
+        });
+        let copy_retention = merged.copy_retention_seconds.map(Duration::from_secs);
+        let copy = CopyJob::new(config, task, copy_retention).filter(|_| !is_missing(Upkeep::Copy));
+        let pause = flush_interval;
+        let missing = join_all(
+            missing
+                .into_iter()
+                .map(|(job, work)| host.repeat(job, Some(MissingWork { work, pause }))),
+        );
+        let br_backups = runner.br_backups(&merged).filter(|_| is_protected);
         let verifications =
             (!verify_interval.is_zero()).then(|| Verifications::new(verify_interval));
         let checks_gaps = is_protected && !config.verify_restore_interval.get().is_zero();
@@ -145,7 +162,7 @@ impl JobRunner {
             host.repeat(Upkeep::Summaries, Some(Summaries::default())),
             host.repeat(Upkeep::BrBackups, br_backups),
             host.repeat(Upkeep::Retention, retention),
-            host.repeat(Upkeep::Retention, missing_retention),
+            missing,
             host.repeat(Upkeep::Audit, audit),
             host.repeat(Upkeep::Verification, verifications),
             host.repeat(Upkeep::LongTerm, state_verifications),
@@ -159,7 +176,7 @@ impl JobRunner {
             host.repeat(Upkeep::Sorting, volume_sorting),
             host.repeat(Upkeep::Versions, Some(VersionCheck::new(runner, task))),
             host.repeat(Upkeep::Plaintext, Some(PlaintextCheck::new(runner, task))),
-            host.repeat(Upkeep::Copy, CopyJob::new(config, task)),
+            host.repeat(Upkeep::Copy, copy),
             record::publish(&host, settings),
         );
     }
@@ -178,7 +195,7 @@ impl JobRunner {
         );
     }
 
-    fn br_backups(&self) -> Option<BrBackups> {
+    fn br_backups(&self, merged: &Settings) -> Option<BrBackups> {
         let (config, url) = (&self.config, self.config.br_backups.clone()?);
         let (shown, settings) = (url.clone().into(), config.storage.clone());
         let connections = self.connections.clone();
@@ -187,7 +204,7 @@ impl JobRunner {
         Some(BrBackups::new(
             shown,
             open,
-            config.retention.map(|period| period.get()),
+            merged.retention_seconds.map(Duration::from_secs),
             config.log_backup.max_flush_interval.get(),
         ))
     }

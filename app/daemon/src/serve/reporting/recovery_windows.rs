@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use pitr_capture::OpenStorage;
 use pitr_cluster::tasks::Task;
 use pitr_foundation::cluster::Cluster;
 use pitr_foundation::time;
@@ -16,7 +17,6 @@ use tokio::time::Instant;
 
 use super::{BackgroundTask, Reports};
 use crate::admin::board::REFRESH_INTERVAL;
-use crate::serve::OpenStorage;
 
 /// How often an archive is read: truncations and checks are rare, and checkpoints are shown without it.
 const READ_INTERVAL: Duration = Duration::from_secs(300);

@@ -35,7 +35,7 @@ use tokio::time::{sleep, timeout};
 use uuid::Uuid;
 
 use super::Worker;
-use crate::serve::stopped;
+use crate::serve::stop::stopped;
 
 const CHECK_TIMEOUT: Duration = Duration::from_secs(20);
 /// Bounds the wait for PD to learn of a split, and for a store that is busy with earlier files.

@@ -160,6 +160,7 @@ mod tests {
             settings: JobSettings {
                 host: "alpha".to_owned(),
                 retention_seconds: Some(7 * 24 * 3600),
+                ..JobSettings::default()
             },
             jobs: jobs.collect(),
             ..JobRecord::default()

@@ -9,5 +9,6 @@ mod status;
 pub use collected::{ElectedProcess, JobReports};
 pub use record::{JobRecord, lock_key};
 pub use status::{
-    AUDIT_JOB, COMPLETENESS_JOB, JobFailure, JobSettings, JobStatus, SNAPSHOT_JOB, VERIFICATION_JOB,
+    AUDIT_JOB, COMPLETENESS_JOB, ConfiguredWork, JobFailure, JobSettings, JobStatus, SNAPSHOT_JOB,
+    VERIFICATION_JOB,
 };

@@ -133,17 +133,39 @@ pub struct JobSettings {
     pub host: String,
     /// The retention period; null if nothing is deleted.
     pub retention_seconds: Option<u64>,
+    /// The work that any process with `-s` for the archive has asked for.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub configured: Vec<ConfiguredWork>,
+    /// Where the settings of these processes differ, and which apply.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub conflicts: Vec<String>,
+}
+
+/// A setting that starts a job.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct ConfiguredWork {
+    /// The name of the job.
+    pub job: String,
+    /// The setting, without credentials.
+    pub setting: String,
+    /// The machine of the process that has or had it.
+    pub host: String,
 }
 
 impl JobSettings {
     /// Returns the retention period as a value of `--retention`.
     pub fn retention(&self) -> Option<String> {
-        let seconds = self.retention_seconds?;
+        self.retention_seconds.map(Self::period)
+    }
+
+    /// Formats a period as its flag takes it.
+    pub fn period(seconds: u64) -> String {
         let (size, unit) = [(24 * 3600, "d"), (3600, "h")]
             .into_iter()
             .find(|(size, _)| seconds.is_multiple_of(*size))
             .unwrap_or((1, "s"));
-        Some(format!("{}{unit}", seconds / size))
+        format!("{}{unit}", seconds / size)
     }
 }
 

@@ -6,8 +6,7 @@ use jiff::tz::TimeZone;
 use pitr_archive::verdict::{Facts, Grade};
 use pitr_failure::Failure;
 use pitr_format::Ts;
-use pitr_format::finding::Finding;
-use pitr_timeline::states::{Index, Period, State, Unit, doubt};
+use pitr_timeline::states::{Index, Period, State, Unit};
 
 use crate::states::NewState;
 
@@ -15,7 +14,7 @@ use crate::states::NewState;
 const MAX_ZONE_SHIFT_MS: u64 = 26 * 60 * 60 * 1000;
 
 /// A truncation of the log.
-pub(super) struct Cut<'a> {
+pub(in crate::retention) struct Cut<'a> {
     /// The archive before it.
     pub facts: &'a Facts,
     /// Where the log begins afterwards.
@@ -26,7 +25,7 @@ pub(super) struct Cut<'a> {
 
 /// What the policy requires of a [`Cut`].
 #[derive(Debug, Default)]
-pub(super) struct Due {
+pub(in crate::retention) struct Due {
     /// The states to create, oldest first.
     pub states: Vec<NewState>,
     /// The periods that the policy would retain, but that have no exact time.
@@ -35,7 +34,7 @@ pub(super) struct Due {
 
 impl Cut<'_> {
     /// Returns the states that the policy of `index` would retain, and that it lacks.
-    pub(super) fn due(
+    pub fn due(
         &self,
         index: &Index,
         is_discarded: impl Fn(&State) -> bool,
@@ -103,15 +102,6 @@ impl Cut<'_> {
         });
         Ok(due)
     }
-
-    /// Marks the states whose time was found to be inexact after they were created. The evidence is deleted with the log.
-    pub(super) fn mark_doubts(&self, index: &mut Index, findings: &[Finding]) {
-        for state in &mut index.states {
-            if state.doubt.is_none() && (self.facts.log_start..self.until).contains(&state.at) {
-                state.doubt = doubt::find(state, self.facts, findings);
-            }
-        }
-    }
 }
 
 /// Whether a state was created for a period of another time zone.
@@ -132,11 +122,16 @@ pub(super) fn with_states(
         let is_same =
             |state: &State| state.at == new.at && state.is_sound() && !is_discarded(state);
         match index.states.iter().position(is_same) {
-            Some(position) => index.states[position].periods.extend(new.periods.clone()),
+            Some(position) => {
+                let state = &mut index.states[position];
+                state.periods.extend(new.periods.clone());
+                state.names.extend(new.name.clone());
+            }
             None => {
                 let state = State {
                     at: new.at,
                     periods: new.periods.clone(),
+                    names: Vec::from_iter(new.name.clone()),
                     ..State::default()
                 };
                 index.insert(state);
@@ -167,7 +162,6 @@ fn nearest(period: &Period, limit: Ts, exact: &[(Ts, Ts)]) -> Option<(Ts, Ts)> {
 #[cfg(test)]
 mod tests {
     use pitr_archive::verdict::{Cause, Gap, Origin};
-    use pitr_format::catalog::{UnloggedChange, UnloggedKind};
 
     use super::*;
 
@@ -264,27 +258,5 @@ mod tests {
         let names: Vec<_> = found.missed.iter().map(Period::name).collect();
         assert!(found.states.is_empty());
         assert_eq!(names, ["monthly-2026-01"]);
-    }
-
-    #[test]
-    fn an_unlogged_change_puts_a_state_in_doubt_and_a_lost_log_does_not() {
-        let created = due(&log(), "02-10T00:00:00", &monthly(2)).states;
-        let (from, to) = (ts("01-20T00:00:00"), ts("01-21T00:00:00"));
-        let kind = UnloggedKind::RangeDelete;
-        for (gap, is_sound) in [
-            (Gap::of_change(UnloggedChange { kind, from, to }), false),
-            (Gap::new((from, to), Cause::Imported), false),
-            (Gap::new((from, to), Cause::Missing), true),
-        ] {
-            let (mut facts, mut index) = (log(), with_states(&monthly(2), &created, |_| false));
-            facts.gaps.push(gap);
-            let cut = Cut {
-                facts: &facts,
-                until: ts("02-10T00:00:00"),
-                now: Ts::MAX,
-            };
-            cut.mark_doubts(&mut index, &[]);
-            assert_eq!(index.states[0].is_sound(), is_sound);
-        }
     }
 }

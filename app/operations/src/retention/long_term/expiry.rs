@@ -3,16 +3,19 @@
 use std::collections::{BTreeMap, HashSet};
 
 use jiff::Timestamp;
+use pitr_archive::snapshots::Snapshot;
 use pitr_archive::{Archive, Damage};
-use pitr_failure::Failure;
+use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
 use pitr_foundation::time;
 use pitr_storage::{SharedStorage, if_exists};
+use pitr_timeline::base;
 use pitr_timeline::running::Lock;
 use pitr_timeline::snapshot_folders::list_path;
-use pitr_timeline::states::{Index, damage, open, record, store};
+use pitr_timeline::states::{Index, damage, record, store};
 
 use super::now;
+use crate::retention::promises;
 use crate::retention::removal::{Leftovers, delete_all};
 
 /// A folder that has been unfinished for so long belongs to a process that was killed.
@@ -20,6 +23,7 @@ const ABANDONED_AFTER_MS: u64 = 7 * 24 * 60 * 60 * 1000;
 
 /// Retires expired states and abandoned folders, and drops expired names.
 pub(super) fn expire(index: &mut Index, archive: &Archive) {
+    promises::update(index, archive, Ts::ZERO);
     let now = now(archive);
     let reasons = index.reasons(now, |state| state.is_discarded(archive));
     let mut expired: Vec<_> = (index.states.iter().zip(reasons))
@@ -66,16 +70,7 @@ pub(in crate::retention) async fn remove_expired(
     let Some(index) = leftovers.note(expired) else {
         return Ok(());
     };
-    // A full storage must not prevent the sweep, and the next truncation tries again.
-    if archive.catalog().copy.is_none()
-        && !index.expired.is_empty()
-        && let Err(failure) = record::store_expired(storage, &index).await
-    {
-        tracing::warn!(
-            reason = failure.one_line(),
-            "cannot update the record of a long-term state, which is needed only if the index is lost"
-        );
-    }
+    record::update_all(archive, &index).await;
     sweep(storage, &index, lock, leftovers).await
 }
 
@@ -163,19 +158,23 @@ async fn used_files(
 ) -> Result<Option<HashSet<String>>, Failure> {
     let mut used = HashSet::new();
     for state in &index.states {
-        let Some(files) = open::files(storage, state).await? else {
-            tracing::warn!(
-                folder = state.folder,
-                "the file list of a long-term state is damaged: the files of expired states remain until `archive repair` has replaced it"
-            );
-            let found = [Damage::new(
-                list_path(&state.folder),
-                "the file list is damaged",
-            )];
-            Box::pin(damage::record(storage, &found)).await?;
-            return Ok(None);
+        let list = match base::read_list(storage, &Snapshot::of_state(state)).await {
+            Err(failure) if matches!(failure.code, Code::ArchiveDamaged | Code::ObjectArchived) => {
+                let reason = failure.one_line();
+                tracing::warn!(reason, "the files of expired long-term states remain");
+                if failure.code == Code::ArchiveDamaged {
+                    let found = [Damage::new(list_path(&state.folder), failure.what)];
+                    Box::pin(damage::record(storage, &[], &found, Ts::ZERO)).await?;
+                }
+                return Ok(None);
+            }
+            list => list?,
         };
-        used.extend(files.into_iter().map(|file| file.path));
+        used.extend(
+            list.objects(&state.folder)
+                .into_iter()
+                .map(|file| file.path),
+        );
     }
     Ok(Some(used))
 }

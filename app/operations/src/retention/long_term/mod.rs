@@ -3,7 +3,7 @@
 //! A state is created by the truncation that would delete its log, so audits and seals have judged its time. `due` decides
 //! which ones those are, and `expiry` deletes the others afterwards.
 
-mod due;
+pub(super) mod due;
 mod expiry;
 mod report;
 
@@ -15,17 +15,21 @@ use pitr_failure::{Code, Failure, advice, command};
 use pitr_format::Ts;
 use pitr_foundation::time;
 use pitr_storage::SharedStorage;
+use pitr_timeline::catalog;
 use pitr_timeline::running::Lock;
 use pitr_timeline::snapshot_folders::read_list;
 use pitr_timeline::states::recovery::{self, Unindexed};
-use pitr_timeline::states::{Index, KeepPolicy, PolicyChange, record, store};
+use pitr_timeline::states::{Index, KeepPolicy, PolicyChange, State, losses, record, store};
 
-use self::due::{Cut, Due, with_states};
+use self::due::{Due, with_states};
 pub(super) use self::expiry::remove_expired;
 pub use self::report::{LongTermPlan, PlannedState, StateAction};
+use super::promises::{self, Promises};
 use super::removal::Leftovers;
 use super::{Retention, outdated_plan};
 use crate::states;
+use crate::verification::audit::{self, Outcome};
+use crate::verification::snapshots::SnapshotReader;
 
 /// Stores a change of the policy, and returns the policy that applies. A lower count without a confirmation is ignored with a warning.
 pub async fn store_policy(
@@ -37,7 +41,7 @@ pub async fn store_policy(
         // First, because the policy may differ only because the index has lost entries.
         recovery::adopt(storage).await?;
         index = store::update(storage, |index| apply(change, index)).await?;
-        record_policy(storage, &index).await;
+        record::update_all(&catalog::open(storage).await?, &index).await;
     }
     if change.needs_confirmation(&index.policy) {
         tracing::warn!("{}", not_shortened(&index.policy));
@@ -45,17 +49,7 @@ pub async fn store_policy(
     Ok(index.policy)
 }
 
-/// A full storage must not prevent a truncation, and the next one tries again.
-async fn record_policy(storage: &SharedStorage, index: &Index) {
-    if let Err(failure) = record::store_policy(storage, index).await {
-        tracing::warn!(
-            reason = failure.one_line(),
-            "cannot write the policy to the records of the long-term states, which are needed only if the index is lost"
-        );
-    }
-}
-
-fn apply(change: &PolicyChange, index: &mut Index) -> Result<(), Failure> {
+pub(super) fn apply(change: &PolicyChange, index: &mut Index) -> Result<(), Failure> {
     let policy = change.apply(&index.policy);
     if policy != index.policy {
         policy.zone()?;
@@ -72,7 +66,7 @@ fn not_shortened(policy: &KeepPolicy) -> String {
 }
 
 /// The time at which names expire. Neither a clock that has jumped ahead nor a damaged checkpoint advances it alone.
-fn now(archive: &Archive) -> Ts {
+pub(super) fn now(archive: &Archive) -> Ts {
     let checkpoint = archive.info.log_max.unwrap_or_default();
     checkpoint.min(time::local_now())
 }
@@ -96,55 +90,90 @@ pub(super) async fn expire_without_cut(archive: &Archive) -> Result<(), Failure>
     leftovers.into_result()
 }
 
+/// Reads the index with everything that it may have lost. Changes nothing.
+pub(super) async fn read_index(archive: &Archive) -> Result<Index, Failure> {
+    let (storage, mut index) = (archive.storage(), Index::default());
+    if !store::is_unused(storage).await? {
+        index = store::read(storage).await?;
+        Unindexed::find(storage, &index).await?.apply(&mut index);
+    }
+    if archive.catalog().long_term.is_some() {
+        losses::recover_policy(storage, &mut index).await?;
+    }
+    Ok(index)
+}
+
 impl Retention {
-    fn cut(&self) -> Cut<'_> {
-        Cut {
-            facts: &self.history.facts,
-            until: self.sweep.truncation.until,
-            now: now(self.timeline.archive()),
-        }
+    /// Returns how the planned cut keeps the promises of an index. Fails if it cannot.
+    fn promises(&self, archive: &Archive, index: Index) -> Result<Promises, Failure> {
+        let promises = Promises::with_states(archive, &self.history, self.choice.clone(), index)?;
+        promises.map_err(|_| self.states_changed("one of them needs the log"))
     }
 
-    /// A copy receives its states and their doubts from its source.
-    fn is_copy(&self) -> bool {
-        self.timeline.archive().catalog().copy.is_some()
+    fn states_changed(&self, consequence: &str) -> Failure {
+        let what = format!(
+            "the policy or the long-term states changed after the deletion was planned, and {consequence}"
+        );
+        outdated_plan(Code::TruncationRunning, &what, &self.report.archive)
     }
 
-    fn due(&self, index: &Index) -> Result<Due, Failure> {
-        if self.is_copy() {
-            return Ok(Due::default());
+    /// Reads the states that replace the log, and runs their pending audits, while it still exists. Plans again if either finds anything.
+    pub(super) async fn examine_states(self) -> Result<Self, Failure> {
+        if self.report.long_term.is_none() {
+            return Ok(self);
         }
-        let archive = self.timeline.archive();
-        self.cut().due(index, |state| state.is_discarded(archive))
-    }
-
-    fn mark_doubts(&self, index: &mut Index) {
-        if !self.is_copy() {
-            let findings = self.timeline.archive().catalog().findings();
-            self.cut().mark_doubts(index, findings);
+        let (timeline, temp_dir) = (&self.timeline, self.temp_dir());
+        let mut index = recovery::adopt(timeline.storage()).await?;
+        losses::register(timeline.storage(), &index).await;
+        if self.change.needs_confirmation(&index.policy) {
+            return Err(unconfirmed(&index.policy, timeline.storage()));
         }
+        apply(&self.change, &mut index)?;
+        let promises = self.promises(timeline.archive(), index)?;
+        let mut reader = SnapshotReader::new(timeline.archive().env(), &temp_dir);
+        reader.summarizes = false;
+        reader.read_states(timeline, &promises.relied_on).await?;
+        // Only damage has to be recorded, so that a full storage can be truncated.
+        let mut is_outdated = !reader.damage.is_empty();
+        if is_outdated {
+            reader.record(timeline, time::local_now()).await?;
+        }
+        for snapshot in promises.unaudited {
+            let auditing = audit::audit(timeline, &self.history.facts, snapshot, &temp_dir, true);
+            is_outdated |= match Box::pin(auditing).await? {
+                Outcome::Differs(_) => true,
+                Outcome::Confirmed => timeline
+                    .archive()
+                    .catalog()
+                    .audit
+                    .unconfirmed_since()
+                    .is_some(),
+                Outcome::NotCompared(_) => false,
+            };
+        }
+        if !is_outdated {
+            return Ok(self);
+        }
+        let timeline = self.timeline.reopen().await?;
+        Box::pin(Retention::plan_with(timeline, self.keep, self.change)).await
     }
 
     /// Returns `None` if the archive has nothing of long-term states, and gets no policy. Changes nothing.
-    pub(super) async fn plan_states(&self) -> Result<Option<LongTermPlan>, Failure> {
+    pub(super) async fn plan_states(
+        &self,
+        stored: &Index,
+        promises: &Promises,
+    ) -> Result<Option<LongTermPlan>, Failure> {
         let (archive, storage) = (self.timeline.archive(), self.timeline.storage());
-        let mut index = Index::default();
-        if !store::is_unused(storage).await? {
-            index = store::read(storage).await?;
-            Unindexed::find(storage, &index).await?.apply(&mut index);
-        } else if self.change.apply(&index.policy) == index.policy {
+        let Promises { index, due, .. } = promises;
+        if *index == Index::default() {
             return Ok(None);
         }
-        let stored = index.policy.clone();
-        apply(&self.change, &mut index)?;
-        self.mark_doubts(&mut index);
-
-        let due = self.due(&index)?;
-        let after = with_states(&index, &due.states, |state| state.is_discarded(archive));
-        let mut plan = self.describe(&index, &after, &due).await?;
-        plan.changes_policy = stored != index.policy;
-        if self.change.needs_confirmation(&stored) {
-            plan.notes.push(not_shortened(&stored));
+        let after = with_states(index, &due.states, |state| state.is_discarded(archive));
+        let mut plan = self.describe(index, &after, due).await?;
+        plan.changes_policy = stored.policy != index.policy;
+        if self.change.needs_confirmation(&stored.policy) {
+            plan.notes.push(not_shortened(&stored.policy));
         }
         for (position, state) in after.states.iter().enumerate() {
             let snapshot = self.usable.iter().rfind(|(at, _)| *at <= state.at);
@@ -180,29 +209,15 @@ impl Retention {
         let Some(planned) = &self.report.long_term else {
             return Ok(None);
         };
-        let storage = self.timeline.storage();
-        // First, because the adoption may raise the policy.
-        let adopted = recovery::adopt(storage).await?;
+        let (archive, storage) = (self.timeline.archive(), self.timeline.storage());
         let index = store::update(storage, |index| {
-            if self.change.needs_confirmation(&index.policy) {
-                return Err(unconfirmed(&index.policy, storage));
-            }
             apply(&self.change, index)?;
-            self.mark_doubts(index);
+            promises::update(index, archive, self.sweep.truncation.until);
             Ok(())
         })
         .await?;
-        for state in &index.states {
-            let known = adopted.state(&state.folder);
-            if known.is_some_and(|known| known.doubt != state.doubt) {
-                record::write(storage, state, &index).await?;
-            }
-        }
-        if !self.is_copy() {
-            record_policy(storage, &index).await;
-        }
-
-        let (due, temp_dir) = (self.due(&index)?, self.temp_dir());
+        record::update_all(archive, &index).await;
+        let (due, temp_dir) = (self.promises(archive, index.clone())?.due, self.temp_dir());
         for new in &due.states {
             let creating = states::create(&self.timeline, new, &temp_dir, Arc::default());
             if let Err(failure) = Box::pin(creating).await {
@@ -221,24 +236,22 @@ impl Retention {
         Ok(Some(done))
     }
 
-    /// Fails if the current policy needs a state of the log that is about to be deleted.
-    pub(super) async fn require_states(&self) -> Result<(), Failure> {
-        if self.is_copy() || self.sweep.truncation.until <= self.history.facts.log_start {
+    /// Fails if a promised time of the log that is about to be deleted has no state. `now` may have newer findings than the plan.
+    pub(super) async fn require_states(&self, now: &Archive) -> Result<(), Failure> {
+        if self.sweep.truncation.until <= self.history.facts.log_start {
             return Ok(());
         }
-        let index = store::read(self.timeline.storage()).await?;
-        let Some(new) = self.due(&index)?.states.into_iter().next() else {
-            return Ok(());
-        };
-        let what = format!(
-            "the policy or the long-term states changed after the deletion was planned, and a state of {} is needed first",
-            time::line(new.at)
-        );
-        Err(outdated_plan(
-            Code::TruncationRunning,
-            &what,
-            &self.report.archive,
-        ))
+        let stored = store::read(now.storage()).await?;
+        let promises = self.promises(now, stored.clone())?;
+        if let Some(new) = promises.due.states.first() {
+            let time = time::line(new.at);
+            return Err(self.states_changed(&format!("a state of {time} is needed first")));
+        }
+        let defects = promises.index.states.iter().map(State::defects);
+        if !defects.eq(stored.states.iter().map(State::defects)) {
+            return Err(self.states_changed("a new finding concerns one of them"));
+        }
+        Ok(())
     }
 }
 

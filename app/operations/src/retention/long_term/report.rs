@@ -7,7 +7,7 @@ use pitr_failure::Failure;
 use pitr_format::Ts;
 use pitr_foundation::time::Shown;
 use pitr_timeline::states::report::CONTENTS_NOTICE;
-use pitr_timeline::states::{Index, KeepPolicy, StateReport, open};
+use pitr_timeline::states::{Index, KeepPolicy, StateReport, damage};
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -73,7 +73,7 @@ impl LongTermPlan {
             let files = if state.folder.is_empty() {
                 None
             } else {
-                open::files(archive.storage(), state).await?
+                damage::files_of(archive.storage(), state).await?
             };
             let own_bytes = files.as_ref().map(|_| 0);
             for file in files.unwrap_or_default() {

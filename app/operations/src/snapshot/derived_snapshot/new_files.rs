@@ -8,11 +8,14 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use bytes::Bytes;
 use parking_lot::Mutex;
+use pitr_archive::encryption::write_keys;
+use pitr_failure::{Code, Failure};
 use pitr_format::cipher::{DataKey, IV_LEN, derive_iv};
 use pitr_format::digest::ScanDigest;
 use pitr_format::file_digests::FileDigests;
 use pitr_format::key::{decode_prefix, split_versioned};
 use pitr_format::sha256::Sha256;
+use pitr_format::snapshot_meta::SnapshotMeta;
 use pitr_format::{Cf, Class, EncodedRange, Ts};
 use pitr_proto::backup::File;
 use pitr_restore_worker::Env;
@@ -20,7 +23,10 @@ use pitr_restore_worker::restore::{KnownFiles, TableSummary, UnchangedFiles, sum
 use pitr_restore_worker::sst::{SstFile, Tables};
 use pitr_restore_worker::target::{Target, TargetError, TargetRegion};
 use pitr_storage::{Payload, Segment, SharedStorage};
+use pitr_timeline::plan::RestorePlan;
+use pitr_timeline::snapshot_head::Head;
 use pitr_timeline::volumes_read::is_mark;
+use pitr_timeline::{Timeline, summary};
 use uuid::Uuid;
 
 /// Bytes that are hashed at a time.
@@ -41,6 +47,54 @@ pub(crate) struct SnapshotFolder {
     pub written: Mutex<Written>,
     /// What the files hold, for restores.
     pub known: KnownFiles,
+}
+
+impl SnapshotFolder {
+    pub fn new(plan: &RestorePlan, folder: &str, key: Option<DataKey>) -> Self {
+        SnapshotFolder {
+            storage: plan.storage.clone(),
+            folder: folder.to_owned(),
+            run: plan.env.random.uuid(),
+            at: plan.restored,
+            key,
+            env: plan.env.clone(),
+            unchanged: UnchangedFiles::default(),
+            written: Mutex::default(),
+            known: summary::empty(),
+        }
+    }
+}
+
+/// Returns the key for a snapshot of `plan`. Fails without one if any of its data is encrypted.
+pub(crate) async fn key_for(plan: &RestorePlan) -> Result<Option<DataKey>, Failure> {
+    let is_encrypted =
+        plan.slices.reads.is_encrypted() || plan.base.iter().any(|base| base.decrypt.is_some());
+    let keys = write_keys(plan.storage.as_ref(), plan.env.clock.as_ref(), is_encrypted).await?;
+    Ok(keys.map(|keys| keys.snapshots))
+}
+
+/// Returns the head and the file list of a snapshot of `plan`.
+pub(crate) fn metadata(
+    timeline: &Timeline,
+    plan: &RestorePlan,
+    files: Vec<File>,
+    key: Option<&DataKey>,
+) -> Result<(Head, SnapshotMeta), Failure> {
+    let Some(logged) = timeline.info().backup_meta.as_ref() else {
+        let what = "the archive does not identify its cluster";
+        return Err(Failure::new(Code::UnknownLog, what).at(&timeline.info().uri));
+    };
+    let mut head = Head::new(logged.cluster_id, plan.restored, timeline.ranges());
+    head.proves_r_keys = true;
+    head.made_from = Some(plan.base.as_ref().map_or(0, |base| base.ts.get()));
+    head.key_id = key.map(DataKey::id);
+    let meta = SnapshotMeta {
+        cluster_id: logged.cluster_id,
+        cluster_version: logged.cluster_version.clone(),
+        ts: plan.restored,
+        files,
+    };
+    Ok((head, meta))
 }
 
 #[derive(Default)]

@@ -121,6 +121,8 @@ pub enum Cause<'a> {
     UnreadableStates(&'a str),
     /// Objects are lost that only earlier points in time need.
     EarlierLoss,
+    /// Processes with `-s` for the archive have different settings.
+    Conflict(&'a str),
     /// Pins retain data outside the retention period.
     Pinned(&'a PinnedData),
     /// The task can crash a store or expose data.
@@ -176,6 +178,7 @@ impl Cause<'_> {
             Cause::JobOverdue(_) => ("job_overdue", Warning),
             Cause::OnlyBr => ("only_br", Warning),
             Cause::BrBackups(_) => ("br_backups", Warning),
+            Cause::Conflict(_) => ("settings", Warning),
             Cause::Pinned(_) => ("pinned", Warning),
             Cause::Unsafe(_) => ("unsafe", Warning),
         }
@@ -221,6 +224,7 @@ impl Cause<'_> {
             Cause::VerificationFailed(_) => "verification",
             Cause::OnlyBr | Cause::BrBackups(_) => "br",
             Cause::DamagedStates { .. } | Cause::UnreadableStates(_) => "long-term states",
+            Cause::Conflict(_) => "settings",
             Cause::Pinned(_) => "pins",
             Cause::Difference(_) => "audit",
             Cause::JobOverdue(_) => "jobs",
@@ -294,8 +298,9 @@ impl Cause<'_> {
             Cause::DamagedSnapshot(_) => advice!["recover the object with `tikv-pitr archive repair -s {url} --from COPY`; if there is no other snapshot, take \
                  one: ", command!["snapshot create", Cluster, "--task-name {name}"]],
             Cause::DamagedStates { .. } => format!("recover the objects with `tikv-pitr archive repair -s {url} --from COPY`, or from an older version of the bucket; then run `tikv-pitr verify data -s {url}`").into(),
-            Cause::UnreadableStates(_) => format!("run `tikv-pitr snapshot list -s {url}` for the full error and its remedy").into(),
+            Cause::UnreadableStates(_) => format!("run `tikv-pitr verify data -s {url}` for the full error and its remedy").into(),
             Cause::EarlierLoss | Cause::CheckpointLost => format!("list what is missing: `tikv-pitr gaps -s {url}`").into(),
+            Cause::Conflict(_) => "restart all `serve` processes that have `-s` for this archive with the same settings".into(),
             Cause::Pinned(pinned) => format!(
                 "if the pin is no longer needed, run `tikv-pitr release {} -s {url}`. The pin of a standby advances \
                  when that follows again",
@@ -426,6 +431,7 @@ impl fmt::Display for Cause<'_> {
             Cause::JobOverdue(job) => {
                 write!(f, "the job {} is overdue: {}", job.title(), job.problem())
             }
+            Cause::Conflict(what) => f.write_str(what),
             Cause::Pinned(pinned) => pinned.fmt(f),
             Cause::Unsafe(hazard) => f.write_str(&hazard.what),
         }

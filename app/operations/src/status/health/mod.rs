@@ -158,6 +158,9 @@ fn assess_long_term<'a>(task: &'a TaskFacts<'a>, causes: &mut Vec<Cause<'a>>) {
 }
 
 fn assess_jobs<'a>(task: &'a TaskFacts<'a>, causes: &mut Vec<Cause<'a>>) {
+    let settings = task.job_reports.job_settings.iter();
+    let conflicts = settings.flat_map(|settings| &settings.conflicts);
+    causes.extend(conflicts.map(|conflict| Cause::Conflict(conflict)));
     let mut reported = None;
     for job in &task.job_reports.jobs {
         let has_own_cause = job.name == SNAPSHOT_JOB && task.snapshot_problem.is_some();

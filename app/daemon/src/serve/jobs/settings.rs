@@ -1,0 +1,224 @@
+//! Merges the settings of the processes that have `-s` for one archive, toward keeping more. Only one of them runs the jobs.
+//!
+//! A process without a setting has no opinion on it. Periods and counts are merged by their maximum. Work that needs credentials or a
+//! schedule of another process is not taken over, but reported.
+
+use std::net::SocketAddr;
+
+use pitr_cluster::tasks::Task;
+use pitr_operations::log::job_reports::{ConfiguredWork, JobSettings};
+use pitr_timeline::states::{PolicyChange, Unit};
+use serde::{Deserialize, Serialize};
+
+use super::upkeep::Upkeep;
+use crate::config::Config;
+
+/// What one process asks for. It is announced in PD, so it has no credentials.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(default)]
+pub(in crate::serve) struct Settings {
+    pub host: String,
+    /// Its status address, unless the system chooses the port.
+    pub address: Option<SocketAddr>,
+    pub retention_seconds: Option<u64>,
+    /// Weeks, months and years.
+    keep: [Option<u32>; 3],
+    timezone: Option<String>,
+    copy: Option<String>,
+    pub copy_retention_seconds: Option<u64>,
+    br_backups: Option<String>,
+    derives_snapshots: bool,
+    verifies: bool,
+}
+
+impl Settings {
+    /// Returns `None` if the process has no `-s` for the task.
+    pub fn of(config: &Config, task: &Task, host: String) -> Option<Self> {
+        config.protects(task).then(|| Settings {
+            host,
+            address: Some(config.status_addr).filter(|address| address.port() != 0),
+            retention_seconds: config.retention.map(|period| period.get().as_secs()),
+            keep: [config.keep_weekly, config.keep_monthly, config.keep_yearly],
+            timezone: config.keep_timezone.clone(),
+            copy: config.copy.url.clone().map(String::from),
+            copy_retention_seconds: config.copy.retention.map(|period| period.get().as_secs()),
+            br_backups: config.br_backups.clone().map(String::from),
+            derives_snapshots: config.snapshot_from_archive_after.is_some(),
+            verifies: !config.verify_restore_interval_of(task).is_zero(),
+        })
+    }
+
+    /// Returns whether the two differ only in their process.
+    pub fn agrees_with(&self, other: &Settings) -> bool {
+        Settings {
+            host: other.host.clone(),
+            address: other.address,
+            ..self.clone()
+        } == *other
+    }
+
+    pub fn policy(&self) -> PolicyChange {
+        PolicyChange::raising(self.keep, self.timezone.as_deref())
+    }
+
+    /// Returns the settings that this process applies, and what it reports of all.
+    pub fn merge(&self, others: &[Settings]) -> (Settings, JobSettings) {
+        let mut merged = self.clone();
+        for other in others {
+            merged.retention_seconds = merged.retention_seconds.max(other.retention_seconds);
+            merged.keep = std::array::from_fn(|unit| merged.keep[unit].max(other.keep[unit]));
+            merged.timezone = merged.timezone.or(other.timezone.clone());
+            if other.copy == merged.copy {
+                merged.copy_retention_seconds = merged
+                    .copy_retention_seconds
+                    .max(other.copy_retention_seconds);
+            }
+        }
+        let mut report = JobSettings {
+            host: self.host.clone(),
+            retention_seconds: merged.retention_seconds,
+            ..JobSettings::default()
+        };
+        let all = || [self].into_iter().chain(others);
+        for (position, (job, applied)) in merged.flags().into_iter().enumerate() {
+            let mut asked =
+                all().filter_map(|it| Some((it.flags().swap_remove(position).1?, &it.host)));
+            let first = asked
+                .clone()
+                .min_by_key(|(flag, _)| Some(flag) != applied.as_ref());
+            let Some((setting, host)) = first else {
+                continue;
+            };
+            if let Some((other, other_host)) = asked.find(|(flag, _)| *flag != setting) {
+                report.conflicts.push(format!("the settings conflict: `{setting}` on host {host} applies, not `{other}` on host {other_host}"));
+            }
+            report.configured.extend(job.map(|job| ConfiguredWork {
+                job: job.label().to_owned(),
+                setting,
+                host: host.clone(),
+            }));
+        }
+        (merged, report)
+    }
+
+    /// Returns the configured work that these settings do not start.
+    pub(super) fn missing(&self, report: &JobSettings) -> Vec<(Upkeep, ConfiguredWork)> {
+        let unset = self.flags().into_iter().filter(|(_, flag)| flag.is_none());
+        let find = |job: Upkeep| {
+            Some((
+                job,
+                report
+                    .configured
+                    .iter()
+                    .find(|it| it.job == job.label())?
+                    .clone(),
+            ))
+        };
+        unset.filter_map(|(job, _)| find(job?)).collect()
+    }
+
+    /// Returns what a process without `-s` reports: the work of its predecessor. Version 0.3.0 recorded only the period.
+    pub fn inherit(mut previous: JobSettings) -> JobSettings {
+        if previous.configured.is_empty() {
+            let known = Settings {
+                host: previous.host,
+                retention_seconds: previous.retention_seconds,
+                ..Settings::default()
+            };
+            return known.merge(&[]).1;
+        }
+        previous.conflicts.clear();
+        previous
+    }
+
+    /// Each setting as users write it, with the job that it starts.
+    fn flags(&self) -> Vec<(Option<Upkeep>, Option<String>)> {
+        let flag = |name: &str, value: Option<String>| value.map(|value| format!("{name} {value}"));
+        let period = |name, seconds: Option<u64>| flag(name, seconds.map(JobSettings::period));
+        let switch = |name: &str, is_set: bool| is_set.then(|| name.to_owned());
+        let mut flags = vec![
+            (
+                Some(Upkeep::Retention),
+                period("--retention", self.retention_seconds),
+            ),
+            (Some(Upkeep::Copy), flag("--copy-to", self.copy.clone())),
+            (
+                Some(Upkeep::BrBackups),
+                flag("br-backups =", self.br_backups.clone()),
+            ),
+            (
+                Some(Upkeep::Snapshots),
+                switch("snapshot-from-archive-after", self.derives_snapshots),
+            ),
+            (
+                Some(Upkeep::Verification),
+                switch("verify-restore-interval", self.verifies),
+            ),
+            (
+                None,
+                period("--copy-retention", self.copy_retention_seconds),
+            ),
+            (None, flag("--keep-timezone", self.timezone.clone())),
+        ];
+        for (unit, count) in Unit::ALL.into_iter().zip(self.keep) {
+            flags.push((
+                None,
+                count.map(|count| format!("--keep-{} {count}", unit.rule())),
+            ));
+        }
+        flags
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn all_settings() -> Vec<Settings> {
+        let mut all = Vec::new();
+        for days in [None, Some(7), Some(90)] {
+            for monthly in [None, Some(3), Some(12)] {
+                for copy in [None, Some("local:///a"), Some("local:///b")] {
+                    all.push(Settings {
+                        host: format!("host-{}", all.len()),
+                        retention_seconds: days.map(|days: u64| days * 86_400),
+                        keep: [None, monthly, None],
+                        copy: copy.map(str::to_owned),
+                        ..Settings::default()
+                    });
+                }
+            }
+        }
+        all
+    }
+
+    #[test]
+    fn another_process_never_shortens_anything_and_its_work_is_done_or_reported() {
+        for own in all_settings() {
+            for other in all_settings() {
+                let (merged, report) = own.merge(std::slice::from_ref(&other));
+                for asked in [&own, &other] {
+                    assert!(merged.retention_seconds >= asked.retention_seconds);
+                    assert!(merged.policy().monthly >= asked.keep[1]);
+                }
+                let reported = format!("{:?} {:?}", report.conflicts, merged.missing(&report));
+                if let Some(url) = other.copy.filter(|url| Some(url) != own.copy.as_ref()) {
+                    assert!(reported.contains(&url), "{reported}");
+                }
+                let periods = own.retention_seconds.zip(other.retention_seconds);
+                assert_eq!(
+                    reported.contains("--retention"),
+                    periods.is_some_and(|(a, b)| a != b)
+                );
+            }
+        }
+    }
+
+    #[test]
+    fn a_successor_without_settings_reports_the_period_of_an_older_version() {
+        let previous = serde_json::from_str(r#"{"host":"a","retention_seconds":86400}"#).unwrap();
+        let missing = Settings::default().missing(&Settings::inherit(previous));
+        assert_eq!(missing.len(), 1);
+        assert_eq!(missing[0].1.setting, "--retention 1d");
+    }
+}
