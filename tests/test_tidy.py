@@ -21,7 +21,7 @@ Module = tuple[str, ...]
 # Habits that make code hard to read, with the number of places that still have them. A number may only go down: new code does not add to
 # it, and whoever improves a file records the new number.
 HABITS = {
-    "`match` on one boolean; use `if`": (r"\bmatch\b[^{;]*\{\s*(?:true|false) =>", 105),
+    "`match` on one boolean; use `if`": (r"\bmatch\b[^{;]*\{\s*(?:true|false) =>", 104),
     "a statement split in two (`let x = f(); let x = x.g();`)": (r"\blet (?:mut )?(\w+) = [^;]*;\s*\n\s*let (?:mut )?\1 = \1\b", 89),
     "a constant that does not name its subject": (r"\bconst (?:LOOK|PATIENCE|AT_A_TIME|LONG|GONE|SOON|SILENCE|CALL|EVERY|BEAT|LEAVE):", 30),
     "a name from the list of words to avoid": (
@@ -65,7 +65,7 @@ def imports(crate: pathlib.Path) -> dict[Module, set[Module]]:
     }
     graph: dict[Module, set[Module]] = {module: set() for module in code}
     for module, text in code.items():
-        for path in paths_in(text):
+        for path in paths_in(re.sub(r"pub\([^)]*\)", "", text)):
             target = module
             for name in path.split("::"):
                 if name == "crate":
@@ -150,6 +150,21 @@ class Tidy(unittest.TestCase):
                     if target and layers.index(target[0]) > layers.index(module[0])
                 ]
                 self.assertEqual(found, [])
+
+    def test_only_the_verdict_removes_a_gap_and_the_program_gets_it_read_only(self) -> None:
+        removal = r"\bfacts\s*\.gaps\s*(?:= |\.(?:retain|clear|remove|drain|pop|truncate))|\.grade = "
+        editable = r"\bfacts\s*\.(?:at|present)\(|\.from_origin\(|archive::verdict::Verdict\b"
+        found = []
+        for source in sources():
+            pattern = f"{removal}|{editable}" if source.path.parts[0] in ("app", "sidecar") else removal
+            if not source.path.is_relative_to("archive/src/verdict"):
+                found += [f"{source.path}: {text}" for text in re.findall(pattern, "\n".join(source.code))]
+        self.assertEqual(found, [])
+
+    def test_no_part_of_serve_imports_its_root(self) -> None:
+        graph = imports(pathlib.Path("app/daemon/src"))
+        self.assertIn(("serve", "stop"), graph[("serve",)], "imports are not recognized")
+        self.assertEqual([module for module, targets in graph.items() if ("serve",) in targets], [])
 
     def test_the_files_of_archive_have_no_import_cycle(self) -> None:
         graph = imports(pathlib.Path("archive/src"))

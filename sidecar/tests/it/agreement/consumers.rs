@@ -107,7 +107,7 @@ fn scan(url: &str, at: &str, point: &Point) -> Answer {
 }
 
 /// The restore that `pitr-restore-worker` documents.
-fn library(url: &str, at: Option<Ts>) -> Answer {
+pub fn library(url: &str, at: Option<Ts>) -> Answer {
     let temp = tempfile::tempdir().unwrap();
     let restored = block_on(async {
         let archive = open(url).await;

@@ -125,6 +125,10 @@ pub fn log_with_older_sidecar(scene: &mut Scene) {
 /// Gives the metas the form that TiKV writes, without a chain. Nobody has sealed them.
 pub fn log_without_proof(scene: &mut Scene) {
     scene.log_changes();
+    remove_chains(scene);
+}
+
+pub fn remove_chains(scene: &Scene) {
     for file in scene.files("v1/backupmeta", ".meta") {
         let mut meta = Metadata::decode(&fs::read(&file).unwrap()[..]).unwrap();
         meta.files.clear();
@@ -211,7 +215,7 @@ fn first_new_file(scene: &mut Scene, list: fn(&Scene) -> Vec<PathBuf>) -> PathBu
         .unwrap()
 }
 
-fn destroy_a(scene: &mut Scene) -> UnloggedChange {
+pub fn destroy_a(scene: &mut Scene) -> UnloggedChange {
     let from = scene.client.now();
     let delete = |pd| async move { KvClient::new(pd).delete_range("a".into(), "b".into()).await };
     scene.client.ask(delete).unwrap();
@@ -223,6 +227,6 @@ fn destroy_a(scene: &mut Scene) -> UnloggedChange {
     }
 }
 
-fn record(scene: &Scene, change: impl Fn(&mut Catalog)) {
+pub fn record(scene: &Scene, change: impl Fn(&mut Catalog)) {
     block_on(async { catalog::record(&open(&scene.archive.url()).await, change).await }).unwrap();
 }

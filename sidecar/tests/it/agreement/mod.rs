@@ -7,8 +7,11 @@
 //!                  hazard
 //! ```
 
+mod causes;
 mod consumers;
 mod hazards;
+mod laws;
+mod readers;
 mod scene;
 
 use parking_lot::Mutex;
