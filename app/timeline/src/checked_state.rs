@@ -256,9 +256,10 @@ impl CheckedState {
         Ok(())
     }
 
-    /// Calls [`CheckedState::examine_ddl`] if the verdict has a schema change. After a failure, the verdict stands.
+    /// Calls [`CheckedState::examine_ddl`] if the schema has changed since the snapshot. After a failure, the verdict stands.
     pub async fn review_schema_changes(&mut self, temp_dir: &Path) {
-        if tidb::has_schema_change(&self.trust(Purpose::Keys))
+        if let Some(origin) = &self.origin
+            && tidb::needs_review(&origin.facts, &self.trust(Purpose::Keys), self.restored)
             && let Err(failure) = self.examine_ddl(temp_dir).await
         {
             tracing::warn!(reason = failure.what, "the DDL jobs of TiDB cannot be read");

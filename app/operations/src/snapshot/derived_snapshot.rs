@@ -122,6 +122,7 @@ async fn make_of(
 
     let existing = plan.base.clone().filter(|base| base.ts == plan.restored);
     if existing.is_none() {
+        plan.review_schema_changes(&temp_dir).await;
         refuse_unproven(plan)?;
         if plan.is_empty() {
             return Err(plan.nothing_to_read());

@@ -208,6 +208,9 @@ impl Promoter<'_> {
         let names_position = state.at() == Some(at)
             && request.is_some_and(|request| request.form == RequestedTime::Absolute);
         if self.seat.state().at() == Some(at) && (names_position || self.options.accept_doubts) {
+            if let Obstacle::Inexact(what) = &obstacle {
+                self.seat.add_doubt(Cause::Bypass, what.clone(), at).await?;
+            }
             self.warnings.push(format!(
                 "the archive cannot confirm the standby: {}",
                 obstacle.what()
@@ -268,14 +271,18 @@ impl Promoter<'_> {
             .data
             .position()
             .and_then(|position| position.unproven.as_ref());
-        let limit = if unproven.is_some() {
+        // Following the log shows neither the findings of a long-term state nor a running DDL job.
+        let needs_verdict = unproven.is_some()
+            || at < timeline.info().log_min()
+            || !timeline.archive().catalog().logged_ddl.is_empty();
+        let limit = if needs_verdict {
             Duration::MAX
         } else {
             OLD_LOG_TIMEOUT
         };
         let planning = plan::restored_state(timeline, when, Begin::Newest);
         let warnings = match timeout(limit, planning).await {
-            Ok(Ok(Ok(restored))) => {
+            Ok(Ok(Ok(mut restored))) => {
                 if let Some(unproven) = unproven {
                     if plan::proven_until(&restored) > unproven.after {
                         if self.options.accept_doubts {
@@ -297,6 +304,9 @@ impl Promoter<'_> {
                     if self.has_keys(ranges::prefix_range(b"r")).await? {
                         restored.volumes().note_r_key();
                     }
+                }
+                if needs_verdict {
+                    restored.review_schema_changes(&self.standby.temp_dir).await;
                     match restored.trust(Purpose::Keys).require().err() {
                         Some(missing) if !self.options.accept_doubts => {
                             return Ok(Some(Obstacle::Inexact(missing.what)));

@@ -98,8 +98,15 @@ pub(crate) async fn examine(
     Ok(Some(report))
 }
 
-/// Returns whether reading the DDL jobs could improve a verdict.
-pub(crate) fn has_schema_change(verdict: &Judgement) -> bool {
+/// Returns whether the DDL jobs decide the verdict on a time. A recorded result shows that the log has their changes, but not that none
+/// was running at this time.
+pub(crate) fn needs_review(facts: &Facts, verdict: &Judgement, at: Ts) -> bool {
+    let since = verdict.origin.map_or(at, |origin| origin.at);
+    has_schema_change(verdict)
+        || (facts.logged_ddl.iter()).any(|(after, up_to)| *after < at && since < *up_to)
+}
+
+fn has_schema_change(verdict: &Judgement) -> bool {
     verdict
         .gaps()
         .any(|gap| gap.cause.is_unlogged(UnloggedKind::SchemaChange))
@@ -107,7 +114,7 @@ pub(crate) fn has_schema_change(verdict: &Judgement) -> bool {
 
 /// Reads the DDL jobs up to a time for a command that restores nothing, if they matter. Without a key, the facts stay as they are.
 pub(crate) async fn review(timeline: &Timeline, at: Ts, facts: &mut Facts) {
-    if has_schema_change(&facts.judge(at))
+    if needs_review(facts, &facts.judge(at), at)
         && let Ok(mut state) = LogSource::at(timeline.clone(), When::at(at)).open().await
     {
         let temp_dir = timeline.temp_dir.clone().unwrap_or_else(std::env::temp_dir);

@@ -20,7 +20,7 @@ mod schema_steps;
 mod tests;
 
 pub use self::archived::may_have_schema;
-pub(crate) use self::archived::{examine, has_schema_change, review};
+pub(crate) use self::archived::{examine, needs_review, review};
 pub use self::effect::Period;
 pub use self::jobs::doubt_about;
 pub use self::report::{DdlReport, RunningJob, unreadable};
