@@ -66,8 +66,18 @@ pub async fn verify_due(
     temp_dir: &Path,
     now: Ts,
 ) -> Result<Vec<Damage>, Failure> {
-    let states = due(&store::read(timeline.storage()).await?, now);
-    let found = verify(timeline, &states, temp_dir, now).await?;
+    let due = due(&store::read(timeline.storage()).await?, now);
+    let (overdue, mut others): (Vec<_>, Vec<_>) =
+        due.into_iter().partition(|it| is_overdue(it, now));
+    let mut reader = SnapshotReader::new(timeline.archive().env(), temp_dir);
+    // A state in an archive tier stays overdue, and must not cause a full round at every check.
+    if Box::pin(reader.read_states(timeline, &overdue))
+        .await?
+        .is_empty()
+    {
+        others.retain(|state| needs_recheck(state, now));
+    }
+    let found = verify_with(reader, timeline, &others, now).await?;
     record::update_all(timeline.archive(), &store::read(timeline.storage()).await?).await;
     Ok(found)
 }
@@ -79,7 +89,16 @@ pub async fn verify(
     temp_dir: &Path,
     now: Ts,
 ) -> Result<Vec<Damage>, Failure> {
-    let mut reader = SnapshotReader::new(timeline.archive().env(), temp_dir);
+    let reader = SnapshotReader::new(timeline.archive().env(), temp_dir);
+    verify_with(reader, timeline, states, now).await
+}
+
+async fn verify_with(
+    mut reader: SnapshotReader<'_>,
+    timeline: &Timeline,
+    states: &[State],
+    now: Ts,
+) -> Result<Vec<Damage>, Failure> {
     Box::pin(reader.read_states(timeline, states)).await?;
     if let Err(failure) = Box::pin(reader.record(timeline, now)).await {
         tracing::warn!(reason = failure.one_line(), "the result is not recorded");
@@ -119,29 +138,20 @@ pub async fn verify_in_log(
 
 /// All states are read together, because they share most of their files.
 fn due(index: &Index, now: Ts) -> Vec<State> {
-    let age = |state: &State| {
-        now.physical_ms()
-            .saturating_sub(state.verified.physical_ms())
-    };
-    // A time in the future comes from a wrong clock, and must not postpone the verification.
-    let is_due = |state: &State| {
-        age(state) >= DUE_AFTER_MS || state.verified.physical_ms() > now.physical_ms() + HOUR_MS
-    };
-    // One that the last round could not read, as in an archive tier, does not start another round.
-    let newest = index
-        .states
-        .iter()
-        .filter(|it| it.damage.is_none())
-        .map(age)
-        .min();
-    let is_skipped = |state: &State| age(state) >= newest.unwrap_or_default() + DUE_AFTER_MS;
-    let is_any_due = index.states.iter().any(|it| is_due(it) && !is_skipped(it));
-
+    let is_any_due = index.states.iter().any(|state| is_overdue(state, now));
     let mut states = index.states.clone();
-    states.retain(|state| {
-        is_any_due || is_due(state) || (state.damage.is_some() && age(state) >= DAY_MS)
-    });
+    states.retain(|state| is_any_due || needs_recheck(state, now));
     states
+}
+
+/// A time in the future comes from a wrong clock, and must not postpone the verification.
+fn is_overdue(state: &State, now: Ts) -> bool {
+    let (verified, now) = (state.verified.physical_ms(), now.physical_ms());
+    now >= verified + DUE_AFTER_MS || verified > now + HOUR_MS
+}
+
+fn needs_recheck(state: &State, now: Ts) -> bool {
+    state.damage.is_some() && now.physical_ms() >= state.verified.physical_ms() + DAY_MS
 }
 
 #[cfg(test)]

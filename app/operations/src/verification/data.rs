@@ -202,8 +202,8 @@ pub async fn check_with_key(
                 .flatten()
                 .or(log_until)
                 .unwrap_or_default(),
-        });
-    let of_log = of_log.collect();
+        })
+        .collect();
     let is_log_sound = checked.found.is_sound();
     let index = Box::pin(check_index(timeline.archive(), &mut checked)).await?;
     let (archive, listed) = (
