@@ -6,16 +6,17 @@
 use pitr_archive::coverage::{self, Coverage, PastLog, ProofScope};
 use pitr_archive::open::{CHECKPOINT_TWIN_SUFFIX, truncated_to};
 use pitr_archive::plan::plan_with_scope;
-use pitr_archive::verdict::{Cause, Gap};
-use pitr_archive::{Archive, Damage, PlanError, Window};
-use pitr_failure::Failure;
+use pitr_archive::verdict::{Cause, Facts, Gap};
+use pitr_archive::{Archive, Damage, PlanError, Window, inventory};
+use pitr_failure::{Code, Failure};
 use pitr_format::catalog::Catalog;
 use pitr_format::object_name::{COPY_CHECKPOINT_PREFIX, copy_checkpoint_path};
 use pitr_format::seal::SEALS_DIR;
 use pitr_format::ts::joined;
 use pitr_format::{Ts, checkpoint_ts, ts};
-use pitr_timeline::Timeline;
+use pitr_foundation::time;
 use pitr_timeline::repair::is_filled;
+use pitr_timeline::{Timeline, doubts};
 
 use crate::destination::{Pair, open_copy, update_catalog};
 use crate::log::LogPass;
@@ -26,6 +27,15 @@ type Times = (Ts, Ts);
 
 /// Checkpoints that stay, for readers that have just listed them.
 const RETAINED_CHECKPOINTS: usize = 3;
+const MAX_CLOCK_SKEW_MS: u64 = 60_000;
+pub(crate) const CHECKPOINT_REMEDY: &str = "replace `v1/global_checkpoint/` there with that of an intact copy, or of an older version of the bucket";
+
+/// Returns the times that only the checkpoint of an archive claims.
+pub(crate) async fn implausible_end(archive: &Archive) -> Result<Option<Gap>, Failure> {
+    let mut facts = Facts::default();
+    inventory::checkpoint::examine(archive, &mut facts).await?;
+    Ok(facts.gaps.first().cloned())
+}
 
 /// Copies the seals that the source names. Before the metas, because the source deletes merged ones after an hour.
 pub(crate) async fn copy_seals(transfer: &Transfer, pair: &Pair) -> Result<Vec<Damage>, Failure> {
@@ -61,6 +71,17 @@ pub(crate) async fn advance(
     let Some(target) = pair.source.info.log_max else {
         return Ok(Vec::new());
     };
+    // A checkpoint is never lowered, so the copy would not advance until then. One in the past is copied, and has the same verdict there.
+    if target.earlier(MAX_CLOCK_SKEW_MS) > time::local_now()
+        && let Some(gap) = implausible_end(&pair.source).await?
+    {
+        return Err(
+            Failure::new(Code::ArchiveIncomplete, doubts::describe(&gap))
+                .at(&pair.source.info.uri)
+                .effect("the checkpoint of the copy has not advanced")
+                .action(CHECKPOINT_REMEDY),
+        );
+    }
     let copy = open_copy(transfer).await?;
     let (begin, copied) = (copy.info.log_min(), copy.info.log_max);
     let reached = copied.unwrap_or(begin).max(begin);

@@ -161,7 +161,15 @@ pub(crate) fn adopt_gaps(catalog: &mut Catalog, other: &Catalog, notes: &[Ingest
         }
     }
     catalog.put_logged_ddl(&other.logged_ddl);
-    catalog.audit.merge(&other.audit);
+    let mut audit = other.audit;
+    if catalog.copy.is_none() {
+        // An archive may be able to compare a snapshot that its copy had to skip.
+        let compared = audit
+            .confirmed
+            .max(Ts::new(audit.differed.unwrap_or_default()));
+        audit.examined = audit.examined.min(compared);
+    }
+    catalog.audit.merge(&audit);
 }
 
 /// Returns whether a difference reaches a log that begins at `start`, by a snapshot that was derived before it was found.

@@ -87,6 +87,8 @@ pub(super) async fn repair(
     if let Some(checkpoint) = repair.copy.info.log_max
         && archive.info.log_max < Some(checkpoint)
         && end.or(fork).is_none()
+        && (archive.info.log_max.is_none()
+            || checkpoint::implausible_end(&repair.copy).await?.is_none())
     {
         if repair.write != Write::Never {
             checkpoint::publish(transfer, checkpoint).await?;

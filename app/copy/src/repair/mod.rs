@@ -16,7 +16,7 @@ use pitr_archive::lineage::Lineage;
 use pitr_archive::lineage::evidence::Depth;
 use pitr_archive::stored::StoredObject;
 use pitr_archive::{Archive, Damage};
-use pitr_failure::{Code, Failure, NextCommand, advice};
+use pitr_failure::{Advice, Code, Failure, NextCommand, advice};
 use pitr_format::Ts;
 use pitr_foundation::time;
 use pitr_operations::verification::data;
@@ -27,9 +27,9 @@ use pitr_timeline::{Timeline, running};
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use crate::forks;
 use crate::report::{DamageReport, MAX_NAMED};
 use crate::transfer::{Options, Progress, Transfer, Write, tolerate};
+use crate::{checkpoint, forks};
 
 /// What to repair.
 pub struct Request {
@@ -62,16 +62,19 @@ pub struct RepairReport {
     pub unrepaired: Vec<DamageReport>,
     /// Why changes are still missing, if they are.
     pub gap: Option<String>,
+    /// What to do, if another copy would not help.
+    #[serde(skip)]
+    remedy: Option<Advice>,
 }
 
 impl RepairReport {
     /// Fails if the archive is still damaged.
     pub fn judge(&self) -> Result<(), Failure> {
-        let advice = advice![
+        let advice = self.remedy.clone().unwrap_or(advice![
             "try another copy, or run ",
             NextCommand::snapshot_create(),
             ": later times do not need these objects"
-        ];
+        ]);
         let failure = match (self.unrepaired.first(), self.repaired.first(), &self.gap) {
             (Some(first), ..) => Failure::new(Code::ArchiveDamaged, &first.what)
                 .at(format!("{} in {}", first.object, self.archive))
@@ -134,6 +137,7 @@ pub async fn run(request: Request, progress: Arc<Progress>) -> Result<RepairRepo
     Box::pin(snapshots::repair(&repair, &opened, &states)).await?;
     Box::pin(log::repair(&repair, &opened, fork)).await?;
     if !is_dry_run {
+        Box::pin(states::replace_damaged(&repair, &opened, fork)).await?;
         Box::pin(repair.record_result()).await?;
     }
     let report = repair.into_report();
@@ -267,6 +271,14 @@ impl Repair {
             assessment::assess(&timeline, until, Content::AsLastRead).await?
         };
         let refusal = assessed.completeness.require().err();
+        if refusal.is_some()
+            && report.unrepaired.is_empty()
+            && checkpoint::implausible_end(timeline.archive())
+                .await?
+                .is_some()
+        {
+            self.report.lock().remedy = Some(checkpoint::CHECKPOINT_REMEDY.into());
+        }
         self.report.lock().gap = refusal.map(|failure| failure.what);
         Ok(())
     }
@@ -277,6 +289,7 @@ impl Repair {
         for objects in [&mut report.repaired, &mut report.unrepaired] {
             objects.sort_by(|a, b| a.object.cmp(&b.object));
         }
+        report.unrepaired.dedup();
         report
     }
 }

@@ -9,9 +9,10 @@ use pitr_foundation::time;
 use pitr_timeline::states::merging::rename_conflicts;
 use pitr_timeline::states::recovery::{self, Unindexed};
 use pitr_timeline::states::store::{self, INDEX_DIR};
-use pitr_timeline::states::{Index, Period, State, losses, record};
+use pitr_timeline::states::{Index, Period, STATES_DIR, State, losses, record};
 
 use super::{Repair, with_state_in_copy};
+use crate::report::DamageReport;
 use crate::states::{copy_one, missing, pass_on_findings};
 use crate::transfer::{Write, tolerate};
 
@@ -84,6 +85,28 @@ pub(super) async fn repair(
         }
     }
     Ok(index.states)
+}
+
+/// Brings the states that the copy has created itself, in place of those that have turned out to be beyond repair.
+pub(super) async fn replace_damaged(
+    repair: &Repair,
+    archive: &Archive,
+    fork: Option<Ts>,
+) -> Result<(), Failure> {
+    let unrepaired = repair.report.lock().unrepaired.clone();
+    let is_of_state = |it: &DamageReport| it.object.starts_with(STATES_DIR);
+    if !unrepaired.iter().any(is_of_state) {
+        return Ok(());
+    }
+    let states = self::repair(repair, archive, fork).await?;
+    let (damaged, intact): (Vec<_>, Vec<_>) = states.iter().partition(|it| it.damage.is_some());
+    let is_replaced = |state: &&State| intact.iter().any(|it| it.at == state.at);
+    if unrepaired.iter().all(is_of_state) && !damaged.is_empty() && damaged.iter().all(is_replaced)
+    {
+        let remedy = "the damaged long-term states have intact replacements, so let the next truncation delete them";
+        repair.report.lock().remedy = Some(remedy.into());
+    }
+    Ok(())
 }
 
 /// Returns the repaired index.
