@@ -4,7 +4,7 @@ import os
 import tempfile
 import unittest
 
-from harness.months import STATES_DIR, Months, day, monthly, new_key
+from harness.months import CHANGING, CURRENT, STATES_DIR, Months, day, monthly, new_key
 from harness.parts import Cluster
 from harness.polling import read_all
 from harness.txn_client import TxnClient
@@ -27,8 +27,11 @@ class Downgrade(unittest.TestCase):
         self.has_truncate = "gaps" in commands
         # 0.2.0b brought `serve --retention`, `key` and `archive copy` together with it.
         self.has_jobs = "standby" in commands
+        self.has_states = self.has_truncate and "--keep-monthly" in self.place.run(self.released, "log", "truncate", "--help")
 
     def test_the_states_survive_its_retention_and_are_restored_after_the_upgrade(self) -> None:
+        if self.has_states:
+            self.skipTest("this release maintains the states itself")
         it = Months(self.place)
         it.keep_a_quarter()
         names, before = it.names(), self.objects(it)
@@ -60,9 +63,37 @@ class Downgrade(unittest.TestCase):
         self.assertEqual([name for name in it.names() if name != monthly(4)], [*names, monthly(5)])
         self.assert_restores(it, [*names, monthly(5)])
 
+    def test_both_versions_truncate_copy_and_read_the_states_of_each_other(self) -> None:
+        if not self.has_states:
+            self.skipTest("this release has no long-term states")
+        it, copy = Months(self.place, program=self.released), f"local://{self.place.path('copy')}"
+        it.keep_a_quarter()
+        for month, writer, reader in (4, CURRENT, self.released), (5, self.released, CURRENT):
+            it.program = writer
+            it.serve()
+            it.pass_month(month)
+            it.take_snapshot()
+            it.write_hidden(CHANGING + b"hidden-%d" % month)
+            at = it.wait_archived()
+            it.run("keep", f"wrong-{month}", "--only", "--at", at)
+            it.failure(20, "verify", "live", "-u", it.cluster.pd, "--at", at)
+            end = it.take_snapshot()
+            it.stop()
+            it.run("archive", "copy", "--to", copy)
+            it.run("log", "truncate", "--until", end, "--keep-monthly", 3, "--shorten-policy", "--yes")
+            it.run("archive", "copy", "--to", copy)
+
+            it.program = reader
+            for url in it.url, copy:
+                it.run("verify", "data", url=url)
+                for name in "audit", monthly(month - 2), monthly(month):
+                    self.assertEqual(it.scan(name, url), it.expected[name])
+            for wrong in range(4, month + 1):
+                it.failure(23, "verify", "restore", "--at", f"wrong-{wrong}")
+
     def test_the_keys_of_the_states_survive_its_retention_and_its_rotation(self) -> None:
-        if not self.has_truncate:
-            self.skipTest("this release deletes nothing")
+        if not self.has_truncate or self.has_states:
+            self.skipTest("this release deletes nothing, or maintains the states itself")
         old, new = new_key(self.place, "old.key"), new_key(self.place, "new.key")
         it = Months(self.place, "--master-key", old)
         it.keep_a_quarter()

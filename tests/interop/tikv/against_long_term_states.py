@@ -13,7 +13,7 @@ from harness.txn_client import TxnClient
 from interop.launchers.br import Br
 from interop.launchers.programs import program
 from interop.launchers.tikv_stores import TikvCluster
-from interop.tikv.deployment import WithDeployment
+from interop.tikv.deployment import SETTINGS, WithDeployment
 
 # Each is a region. The first never changes.
 PREFIXES = b"a/", b"m/", b"z/"
@@ -110,6 +110,30 @@ class OwnLog(WithDeployment):
         found = read_all(client, client.now())
         self.assertEqual(sorted(key for key in found | expected if found.get(key) != expected.get(key)), [], name)
         target.destroy()
+
+
+class Doubts(WithDeployment):
+    def test_a_state_keeps_the_doubt_about_an_unnoticed_range_delete_in_the_archive_and_its_copy(self) -> None:
+        it = self.it
+        copy = f"local://{it.place.path('doubted-copy')}"
+        it.place.tikv_pitr("snapshot", "create", "-u", it.pd)
+        first = it.log("doomed")
+        it.stop_serve()
+        it.start_serve(tuple(setting.replace("unlogged-check-interval=3s", "unlogged-check-interval=0s") for setting in SETTINGS))
+        it.delete_range("doomed")
+        it.place.tikv_pitr("keep", "wrong", "--only", "--at", it.log("kept"), "-s", it.url)
+        it.place.tikv_pitr("snapshot", "create", "-u", it.pd)
+        end = it.log("last")
+        it.stop_serve()
+
+        self.assertEqual(it.run("gaps", "--at", end + (8 * 3_600_000 << 18), "-s", it.url)[0], 2)
+        it.place.tikv_pitr("log", "truncate", "--until", first, "--keep-daily", 1, "--yes", "-s", it.url)
+        self.assertEqual(it.scan(first)[0], 0)
+        it.place.tikv_pitr("archive", "copy", "--to", copy, "-s", it.url)
+        for url in copy, it.url:
+            it.place.tikv_pitr("log", "truncate", "--until", end, "--yes", "-s", url)
+            code, printed = it.run("verify", "restore", "--at", "wrong", "-s", url)
+            self.assertEqual((code, "found to differ" in printed), (0, True), printed)
 
 
 if __name__ == "__main__":

@@ -140,6 +140,34 @@ class Failover(WithStandby):
         self.survives(is_written_by_tikv=True)
 
 
+class HangingSource(WithStandby):
+    def is_promoted(self, is_written_by_tikv: bool) -> None:
+        """The store hangs for at least a minute, and until `serve` has recorded that it cannot read its metrics."""
+        self.protect(is_written_by_tikv)
+        self.standby.follow("--interval", "1s")
+        for _ in range(20):
+            self.bank.transfer()
+        self.standby.wait_for(self.client.now())
+        store, catalog = self.fleet.servers[0], self.place.path("archive/tikv-pitr/catalog/current")
+        store.process.send_signal(signal.SIGSTOP)
+        time.sleep(60)
+        wait_until("the blind detector is recorded", 300, lambda: b"unmonitored" in catalog.read_bytes())
+        for process in store.process, self.fleet.sidecars[0]:
+            end(process, signal.SIGKILL)
+
+        report = self.standby.promote()
+        self.assertEqual(self.standby.status()["reloads"], 0)
+        self.assertEqual(balances_in(TxnClient(self.target.pd)), self.bank.balances)
+        store.start()
+        self.assert_equal_at(report)
+
+    def test_with_sidecars(self) -> None:
+        self.is_promoted(is_written_by_tikv=False)
+
+    def test_with_the_log_of_tikv(self) -> None:
+        self.is_promoted(is_written_by_tikv=True)
+
+
 class PlannedSwitch(WithStandby):
     def loses_nothing(self, is_written_by_tikv: bool) -> None:
         self.protect(is_written_by_tikv)
