@@ -1,0 +1,198 @@
+"""Measures what a day of `serve --retention 7d` costs if 1 % of the data changes, on a playground whose clock advances in steps.
+
+The figures are averages over the days after the first retention period. Several runs can share a machine."""
+
+import argparse
+import collections
+import contextlib
+import pathlib
+import re
+import shutil
+import tempfile
+import time
+
+from harness.counting_bucket import kind_of
+from harness.months import DAY_SECONDS
+from harness.tidb_imitation import Tidb, index_key
+from harness.workplace import TARGET, say
+from interop.benchmarks import daily_processes
+from interop.benchmarks.daily_cluster import CONFIRMED, RETENTION_DAYS, SMALL_STEP, TABLE, TAKEN, ProtectedCluster
+from interop.launchers.tikv_stores import processor_seconds
+
+CASES = "appended", "scattered", "idle", "tidb", "copy", "processes"
+ROW_BYTES = 1000
+DAILY_SHARE = 0.01
+STEPS_A_DAY, INDEXES_A_DAY = 4, 10
+INDEXED_TABLE = TABLE + 1
+# For the summary and the audit, and then for retention.
+STEPS_AFTER_SNAPSHOT = SMALL_STEP, SMALL_STEP, 3600
+Figures = collections.defaultdict[str, float]
+
+
+class Days:
+    """The cases `tidb` and `copy` have the changes of `scattered`."""
+
+    def __init__(self, it: ProtectedCluster, case: str) -> None:
+        self.it, self.case = it, case
+        it.load(int(it.args.mb * 1e6 / ROW_BYTES), it.args.regions, ROW_BYTES, ROW_BYTES)
+        self.first_rows = it.rows
+        self.indexed_rows = range(max(1, int(it.rows * DAILY_SHARE)))
+        self.tidb = Tidb(it.client, it.counter, [TABLE, INDEXED_TABLE]) if case == "tidb" else None
+        if self.tidb:
+            it.split(index_key(INDEXED_TABLE, 0, 0))
+            it.write(self.indexed_rows, INDEXED_TABLE)
+        self.buckets = {"": it.bucket} | ({"copy: ": it.copy} if case == "copy" else {})
+        # Sizes, multiplied by the days for which they lasted.
+        self.integrals: Figures = collections.defaultdict(float)
+        self.snapshots = 0
+        self.small_steps: list[int] = []
+
+    def step(self, seconds: int) -> None:
+        it, days = self.it, seconds / DAY_SECONDS
+        self.integrals["snapshot"] += it.snapshot_bytes * it.rows / self.first_rows * days
+        self.integrals["snapshots retained"] += sum(path.endswith("/backupmeta") for path in it.bucket.contents("bases/")) * days
+        for prefix, bucket in self.buckets.items():
+            for path, data in bucket.contents().items():
+                self.integrals[f"{prefix}stored {kind_of(path)}"] += len(data) * days
+        it.step(seconds)
+
+    def advance_to(self, seconds: int) -> None:
+        while (left := seconds - self.it.seconds) > 0:
+            if (taken := self.it.logged(TAKEN)) > self.snapshots:
+                self.snapshots, self.small_steps = taken, list(STEPS_AFTER_SNAPSHOT)
+            self.step(min(left, self.small_steps.pop(0)) if self.small_steps else left)
+
+    def pass_day(self) -> None:
+        it, steps = self.it, INDEXES_A_DAY if self.tidb else STEPS_A_DAY
+        if it.is_legacy:
+            # Makes the daily test restore due.
+            it.bucket.delete("tikv-pitr/last-verify-restore.json")
+        for number in range(steps):
+            # The extra second keeps a job with an interval of whole days from being a step late.
+            until = it.seconds + DAY_SECONDS // steps + 1
+            changed = max(1, round(it.rows * DAILY_SHARE / steps))
+            if self.case == "appended":
+                it.append(changed)
+            elif self.case != "idle":
+                it.write(it.random.sample(range(it.rows), changed))
+            if self.tidb:
+                self.tidb.add_index(INDEXED_TABLE, self.indexed_rows)
+                # Otherwise the ingest would be dated to within hours.
+                self.step(1)
+                # A snapshot that it causes is taken now.
+                self.step(SMALL_STEP)
+            self.advance_to(until)
+            if self.case == "copy" and number == 0:
+                # `serve` applies the retention of the copy by the clock of the machine.
+                it.json("archive", "copy", "-s", it.bucket.url, "--to", it.copy.url, "--retention", f"{RETENTION_DAYS}d")
+
+    def totals(self) -> Figures:
+        it, totals = self.it, self.integrals.copy()
+        for prefix, bucket in self.buckets.items():
+            totals.update({prefix + name: count for name, count in bucket.counts.copy().items()})
+        calls = re.findall(rb'tikv_grpc_msg_duration_seconds_count\{type="(?:kv_scan|coprocessor)"\} (\d+)', it.counter.page("/metrics"))
+        totals.update({
+            "CPU seconds of serve": processor_seconds(it.serve),
+            "CPU seconds of the playground": processor_seconds(it.cluster.process),
+            "scan requests at the store": sum(map(int, calls)),
+            "snapshots taken": it.logged(TAKEN),
+            "snapshots that confirm the log": it.logged(CONFIRMED),
+            "seconds of real time": time.monotonic(),
+        })
+        return totals
+
+    def measure(self) -> None:
+        it, days = self.it, self.it.args.days
+        # These intervals follow the clock of the machine.
+        flags = {
+            "copy": ["--copy-to", it.copy.url, "--copy-retention", f"{RETENTION_DAYS}d", "--set=copy.interval=2s"],
+            "tidb": ["--set=unlogged-check-interval=1s"],
+        }
+        it.protect(*flags.get(self.case, []))
+        if self.tidb:
+            # The first test restore needs some log before the first ingest.
+            for _ in range(2):
+                it.step(SMALL_STEP)
+        totals = [self.totals()]
+        for number in range(1, days + 1):
+            self.pass_day()
+            totals.append(self.totals())
+            today = average(totals[-2:])
+            multiples = ", ".join(f"{verb} {both_kinds(today, verb) / today['snapshot']:.2f}" for verb in ("stored", "written", "read"))
+            say(f"{self.case}, day {number}: {multiples}, snapshots taken {today['snapshots taken']:.0f}")
+
+        skipped = RETENTION_DAYS if days > RETENTION_DAYS else 0
+        self.report(f"days {skipped + 1} to {days}", average(totals[skipped:]))
+        if self.tidb:
+            # Without it, the restore would lack the newest indexes, and no TiDB is there to rebuild them.
+            it.take_snapshot()
+        it.check_restores()
+
+    def report(self, period: str, daily: Figures) -> None:
+        it, snapshot = self.it, daily["snapshot"]
+        predicted = it.json("estimate", "-s", it.bucket.url).get("daily") or {}
+
+        def row(title: str, value: float | None, field: str = "", unit: float = 1) -> None:
+            cells = ("" if cell is None else f"{cell / unit:.3f}" for cell in (value, predicted.get(field)))
+            print(f"  {title:34}{''.join(f'{cell:>11}' for cell in cells)}".rstrip(), flush=True)
+
+        print(f"{self.case}, {period}: bytes as multiples of a snapshot of {snapshot / 1e6:.1f} MB\n  {'a day':34}{'measured':>11}{'estimate':>11}")
+        for prefix in self.buckets:
+            for verb in f"{prefix}stored", f"{prefix}written", f"{prefix}read":
+                row(verb, both_kinds(daily, verb), f"{verb}_bytes", snapshot)
+                for kind in "data", "metadata":
+                    row(f"  {kind}", daily[f"{verb} {kind}"], unit=snapshot)
+            row(f"{prefix}requests", daily[f"{prefix}requests"], f"{prefix}requests")
+        row("scanned (measured: snapshots only)", daily["snapshots taken"] * snapshot, "scanned_bytes", snapshot)
+        row("CPU seconds of serve", daily["CPU seconds of serve"], "cpu_seconds")
+        for title in (
+            "CPU seconds of the playground", "scan requests at the store", "snapshots taken", "snapshots that confirm the log",
+            "snapshots retained", "seconds of real time",
+        ):
+            row(title, daily[title])
+        row("peak RSS in MiB", int(re.findall(r"VmHWM:\s+(\d+)", pathlib.Path(f"/proc/{it.serve.pid}/status").read_text())[0]) / 1024)
+        if predicted:
+            row("processors", None, "processors")
+
+
+def average(totals: list[Figures]) -> Figures:
+    """The daily increase of totals that were taken a day apart."""
+    return collections.defaultdict(float, {name: (last - totals[0][name]) / (len(totals) - 1) for name, last in totals[-1].items()})
+
+
+def both_kinds(figures: Figures, verb: str) -> float:
+    return figures[f"{verb} data"] + figures[f"{verb} metadata"]
+
+
+def main(argv: list[str] | None = None) -> None:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.ArgumentDefaultsHelpFormatter)
+    parser.add_argument("--program", type=pathlib.Path, default=TARGET / "tikv-pitr", help="the program to measure")
+    parser.add_argument("--playground", type=pathlib.Path, default=TARGET / "tikv-pitr-playground", help="the program of the clusters")
+    parser.add_argument("--only", nargs="+", choices=CASES, default=CASES, help="the cases to run")
+    parser.add_argument("--mb", type=float, default=50, help="size of the data")
+    parser.add_argument("--regions", type=int, default=25, help="number of its regions")
+    parser.add_argument("--days", type=int, default=3 * RETENTION_DAYS, help="simulated days")
+    parser.add_argument("--set", action="append", default=[], metavar="KEY=VALUE", help="another setting of serve")
+    parser.add_argument("--keep", action="store_true", help="keep the logs after a success too")
+    shared = parser.add_argument_group("the case `processes`")
+    shared.add_argument("--shared-mib", type=int, default=512, help="uncompressed size of the data")
+    shared.add_argument("--processes", type=int, default=8, help="processes that share the jobs")
+    shared.add_argument("--read-seconds", type=float, default=120, help="time in which the connection of one process transfers a snapshot")
+    args = parser.parse_args(argv)
+
+    for case in args.only:
+        folder = pathlib.Path(tempfile.mkdtemp(prefix=f"tikv-pitr-day-{case}-"))
+        say(f"the logs are in {folder}, which remains after a failure")
+        with contextlib.ExitStack() as stack:
+            it = ProtectedCluster(stack, folder, args)
+            if case == "processes":
+                daily_processes.measure(it)
+            else:
+                Days(it, case).measure()
+        say(f"{case}: the restore equals the source")
+        if not args.keep:
+            shutil.rmtree(folder)
+
+
+if __name__ == "__main__":
+    main()
