@@ -14,6 +14,8 @@
 mod findings;
 mod heads;
 mod unknown;
+#[doc(hidden)]
+pub mod upkeep;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -114,6 +116,10 @@ pub struct Catalog {
     /// See [`KnownStates`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub long_term: Option<KnownStates>,
+    /// The progress of the periodic checks.
+    #[doc(hidden)]
+    #[serde(default, skip_serializing_if = "upkeep::Upkeep::is_empty")]
+    pub upkeep: upkeep::Upkeep,
     #[serde(skip)]
     lacks_additions: bool,
     #[serde(skip)]

@@ -13,7 +13,7 @@ use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
 use pitr_format::seal::{SEALS_DIR, SealPart};
 use pitr_foundation::time;
-use pitr_operations::retention::period::delete_expired;
+use pitr_operations::retention::period::Expiry;
 use pitr_storage::SharedStorage;
 use pitr_timeline::Timeline;
 use pitr_timeline::recovery_window::{ArchiveFacts, Stretch};
@@ -181,7 +181,12 @@ impl Copier {
             timeline.info().truncate_safepoint,
             *self.deleted_before.lock(),
         );
-        let deleted_before = delete_expired(timeline, period, None, known).await?;
+        let expiry = Expiry {
+            period,
+            deleted_before: known,
+            ..Expiry::default()
+        };
+        let deleted_before = expiry.run(timeline).await?.deleted_before;
         Box::pin(findings::remove_expired(&self.transfer)).await?;
         *self.deleted_before.lock() = deleted_before;
         if deleted_before == known {

@@ -1,26 +1,24 @@
-//! Has the cluster confirm the log: by each of its snapshots, or by a slow `verify live` if none does. Fails while neither has for too long.
+//! Has the cluster confirm the log: by each of its snapshots, or by a comparison of all keys if none does. Fails while neither has for too long.
 
-use std::sync::Arc;
 use std::time::Duration;
 
-use pitr_archive::verdict::Grade;
-use pitr_env::SystemClock;
 use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
-use pitr_format::catalog::Catalog;
-use pitr_foundation::cluster::Cluster;
+use pitr_format::catalog::upkeep::Reading;
+use pitr_format::finding::FindingKind;
 use pitr_foundation::time;
 use pitr_operations::verification::audit::{self, Outcome};
-use pitr_operations::verification::{self, Live, audit_pin};
+use pitr_operations::verification::audit_pin;
 use pitr_storage::SharedStorage;
-use pitr_timeline::LogSource;
-use pitr_timeline::last_runs;
+use pitr_timeline::last_runs::{self, Kind, LastRun};
 
 use crate::confirmation::Confirmation;
+use crate::host::{on_timeline, read_catalog};
+use crate::key_checks::{self, Division};
+use crate::parts::{self, Part};
 use crate::{CHECK_INTERVAL, Host, Job, Load, Workspace, backoff};
 
-/// The bytes a second at which the cluster is read.
-const LIVE_RATE: u64 = 32 << 20;
+const DAY_MS: u64 = 24 * 3600 * 1000;
 /// The least time that the coordinator gets to record a range delete or an ingest during a snapshot.
 const MIN_SETTLING_TIME: Duration = Duration::from_secs(300);
 const MIN_PAUSE: Duration = Duration::from_secs(30);
@@ -73,7 +71,7 @@ impl<H: Host> Job<H> for Audit {
     async fn run(&mut self, host: &H) -> Result<(), Failure> {
         self.is_unconfirmed = false;
         let storage = host.open_archive()?;
-        let catalog = read_catalog(&storage).await?;
+        let catalog = read_catalog(host).await?;
         let now = host.now().await?;
 
         if audit_pin::exists(&catalog) {
@@ -84,22 +82,17 @@ impl<H: Host> Job<H> for Audit {
 
         let settled = now.earlier(self.settling_time.as_millis() as u64);
         if audit::newest_pending(&catalog, settled).is_some() {
-            let (archive, task) = (storage.clone(), host.task_name().to_owned());
-            let auditing = move |workspace| audit_snapshots(archive, task, settled, workspace);
-            host.execute(Load::Data, auditing).await?;
+            // Without the summary of the new snapshot, the audit would read that too.
+            drop(host.summary_turn().await);
+            audit_snapshots(host, settled).await?;
         }
 
         let cluster = host.cluster().filter(|_| self.may_read_cluster);
         let checkpoint = host.checkpoint().await?.filter(|_| cluster.is_some());
-        let mut confirmation = read_confirmation(&storage, checkpoint).await?;
-        if let Some(cluster) = cluster.filter(|_| confirmation.is_live_due()) {
-            let archive = storage.clone();
-            let verifying = move |workspace| verify_live(archive, cluster, workspace);
-            let verified = host.execute(Load::Throttled, verifying).await;
-            host.report_verifications(last_runs::read(&storage).await?);
-            verified?;
-
-            confirmation = read_confirmation(&storage, checkpoint).await?;
+        let mut confirmation = read_confirmation(host, checkpoint).await?;
+        if let Some(checkpoint) = checkpoint.filter(|_| confirmation.is_live_due()) {
+            compare_all_keys(host, checkpoint).await?;
+            confirmation = read_confirmation(host, Some(checkpoint)).await?;
         }
 
         self.is_unconfirmed = confirmation.is_overdue();
@@ -109,11 +102,6 @@ impl<H: Host> Job<H> for Audit {
         }
         Ok(())
     }
-}
-
-async fn read_catalog(storage: &SharedStorage) -> Result<Catalog, Failure> {
-    let stored = pitr_archive::catalog::read(storage.as_ref(), &SystemClock::new()).await?;
-    Ok(stored.catalog)
 }
 
 /// Only one process runs the audit, so a pin that exists before a run was left by an interrupted one.
@@ -126,19 +114,35 @@ async fn release_abandoned_pins(
     Ok(())
 }
 
-async fn audit_snapshots(
-    storage: SharedStorage,
-    task: String,
-    settled: Ts,
-    workspace: Workspace,
-) -> Result<(), Failure> {
+async fn audit_snapshots(host: &impl Host, settled: Ts) -> Result<(), Failure> {
+    let (task, min_bytes) = (host.task_name(), host.min_part_bytes());
     loop {
-        let timeline = workspace.timeline(storage.clone()).await?;
-        let Some((at, outcome)) = audit::run(&timeline, settled, &workspace.temp_dir).await? else {
+        let planning = on_timeline(host, Load::Metadata, async move |timeline| {
+            audit::plan_next(&timeline, settled, min_bytes).await
+        });
+        let Some(plan) = planning.await? else {
             return Ok(());
         };
-
-        let snapshot = time::line(at);
+        let completed = parts::complete(
+            host,
+            "audit",
+            plan.parts.iter().cloned().map(Part::Audit).collect(),
+        )
+        .await;
+        let reading = Reading {
+            began: completed.as_ref().map_or(Ts::ZERO, |(_, began)| *began),
+            audited: host.now().await?,
+        };
+        let (snapshot, results) = (
+            time::line(plan.snapshot.at),
+            completed.map(|(results, _)| results),
+        );
+        let finishing = on_timeline(host, Load::Metadata, async move |timeline| {
+            plan.finish(&timeline, results, reading).await.map(Some)
+        });
+        let Some(outcome) = finishing.await? else {
+            return Ok(());
+        };
         match outcome {
             Outcome::Confirmed => tracing::info!(task, snapshot, "a snapshot confirms the log"),
             Outcome::NotCompared(reason) => {
@@ -158,11 +162,11 @@ async fn audit_snapshots(
 }
 
 async fn read_confirmation(
-    storage: &SharedStorage,
+    host: &impl Host,
     checkpoint: Option<Ts>,
 ) -> Result<Confirmation, Failure> {
-    let catalog = read_catalog(storage).await?;
-    let runs = last_runs::read(storage).await?;
+    let catalog = read_catalog(host).await?;
+    let runs = last_runs::read(&host.open_archive()?).await?;
     Ok(Confirmation::of(&catalog, &runs, checkpoint))
 }
 
@@ -175,38 +179,41 @@ async fn report_overdue(
     Err(confirmation.failure(&timeline).await?)
 }
 
-async fn verify_live(
-    storage: SharedStorage,
-    cluster: Cluster,
-    workspace: Workspace,
-) -> Result<(), Failure> {
-    let timeline = workspace.timeline(storage).await?;
-    // A known defect would explain any difference. The log remains unconfirmed, which the job reports.
-    if timeline
-        .inventory(Some(Ts::MAX))
+/// Records its result as that of a `verify live`. With a known defect, the log remains unconfirmed, which the job reports.
+async fn compare_all_keys(host: &impl Host, checkpoint: Ts) -> Result<(), Failure> {
+    let midnight = Ts::compose(checkpoint.physical_ms() / DAY_MS * DAY_MS, 0);
+    let Some(Division { parts, read }) = key_checks::divide(host, midnight).await? else {
+        return Ok(());
+    };
+    let Some(checked) = key_checks::run(
+        host,
+        "comparison",
+        parts.into_iter().map(Part::Compare).collect(),
+    )
+    .await?
+    else {
+        return Ok(());
+    };
+
+    let (at, based_on) = (checked.check.restored, Ts::new(checked.based_on));
+    let difference = checked
+        .difference
+        .map(|what| Failure::new(Code::ClusterDiffers, what));
+    if difference.is_none() {
+        on_timeline(host, Load::Metadata, async move |timeline| {
+            audit::confirm_live(timeline.archive(), at, Some(based_on)).await;
+            Ok(())
+        })
+        .await?;
+    } else if !read_catalog(host)
         .await?
-        .facts
-        .judge_present()
-        .grade
-        >= Grade::Inexact
+        .findings()
+        .iter()
+        .any(|found| found.kind == FindingKind::Difference && found.to >= at)
     {
+        // A recorded change explains it. The snapshot that follows is audited.
         return Ok(());
     }
-
-    let archive = timeline.archive().clone();
-    let (source, live) = (
-        LogSource::whole(timeline),
-        Live::Audited(&cluster, LIVE_RATE),
-    );
-    let verifying = verification::run(source, workspace.temp_dir, Some(live), Arc::default());
-    match audit_pin::while_pinned(&archive, Box::pin(verifying)).await {
-        Err(failure) if failure.code == Code::ClusterDiffers => {
-            tracing::error!(
-                reason = failure.one_line(),
-                "the log lacks changes of the cluster"
-            );
-            Ok(())
-        }
-        verified => verified.map(drop),
-    }
+    let keys = difference.as_ref().map_or(Ok(checked.keys), Err);
+    key_checks::record(host, LastRun::of(Kind::Live, at, read, checked.took, keys)).await
 }

@@ -7,7 +7,8 @@ use pitr_format::Ts;
 use pitr_format::catalog::Catalog;
 use pitr_foundation::time;
 use pitr_operations::verification::audit::newest_pending;
-use pitr_timeline::last_runs::{self, Kind, LastRun};
+use pitr_timeline::check_ages;
+use pitr_timeline::last_runs::{Kind, LastRun};
 use pitr_timeline::{Timeline, doubts};
 
 /// Longer than the longest default `snapshot-interval`.
@@ -30,13 +31,13 @@ impl Confirmation {
     /// `checkpoint` is `None` if the audit may not read the cluster. It is not the current time, because a log that has stopped has nothing
     /// new to confirm.
     pub fn of(catalog: &Catalog, runs: &[LastRun], checkpoint: Option<Ts>) -> Self {
-        let Some(start) = &catalog.start else {
+        if catalog.start.is_none() {
             return Confirmation::default();
-        };
+        }
 
         let live = runs.iter().find(|run| run.kind == Kind::Live);
         Confirmation {
-            confirmed: last_runs::last_confirmed(catalog, runs).max(start.start_ts),
+            confirmed: check_ages::last_compared(catalog, runs),
             examined: catalog.audit.examined,
             is_snapshot_pending: newest_pending(catalog, Ts::MAX).is_some(),
             compared_live: live.map_or(Ts::ZERO, |run| run.moment.ts()),

@@ -7,16 +7,23 @@ use async_trait::async_trait;
 use pitr_archive::Env;
 use pitr_archive::sorted::SortedReport;
 use pitr_encryption::Keys;
+use pitr_env::SystemClock;
 use pitr_failure::Failure;
 use pitr_format::Ts;
+use pitr_format::catalog::Catalog;
 use pitr_foundation::cluster::Cluster;
 use pitr_foundation::ranges::RawRange;
 use pitr_operations::snapshot::backup::SnapshotReport;
+use pitr_operations::snapshot::key_parts;
 use pitr_operations::snapshot::request::SnapshotDue;
 use pitr_restore_worker::sst::Tables;
 use pitr_storage::SharedStorage;
 use pitr_timeline::Timeline;
+use pitr_timeline::catalog;
 use pitr_timeline::last_runs::LastRun;
+use tokio::sync::OwnedMutexGuard;
+
+use crate::parts::{Answer, Part};
 
 /// The cluster that a task backs up.
 #[async_trait]
@@ -68,6 +75,11 @@ pub trait Host: SourceCluster {
     /// Opens the archive of the task, with its keys attached.
     fn open_archive(&self) -> Result<SharedStorage, Failure>;
 
+    /// Fails unless the archive has the history of this cluster.
+    async fn require_owner(&self) -> Result<(), Failure> {
+        Ok(())
+    }
+
     /// The encryption keys of the task.
     fn keys(&self) -> Result<Keys, Failure>;
 
@@ -80,6 +92,24 @@ pub trait Host: SourceCluster {
     where
         T: Default + Send + 'static,
         W: Future<Output = Result<T, Failure>> + 'static;
+
+    /// Has all parts of a job done, by any process. Returns their answers in order.
+    async fn complete(&self, job: &'static str, parts: Vec<Part>) -> Result<Vec<Answer>, Failure>;
+
+    /// Waits until no summary is being written, and keeps others waiting while the result lives.
+    async fn summary_turn(&self) -> Option<OwnedMutexGuard<()>> {
+        None
+    }
+
+    /// The least size of the keys and values of a part.
+    fn min_part_bytes(&self) -> u64 {
+        key_parts::MIN_BYTES
+    }
+
+    /// Returns whether the last attempt at a snapshot or at an audit has failed.
+    fn do_snapshots_or_audits_fail(&self) -> bool {
+        false
+    }
 
     /// Reports the number of consecutive failed snapshots, and the last failure.
     fn report_snapshots(&self, failures: u64, last: Option<&Failure>);
@@ -96,8 +126,8 @@ pub trait Host: SourceCluster {
 pub enum Load {
     /// Reads records, possibly for hours.
     Data,
-    /// Reads records at a limited rate, possibly for days, so other jobs must not wait for it.
-    Throttled,
+    /// Reads records for a job that may run elsewhere, next to the jobs of this process.
+    Help,
     /// Reads only metadata.
     Metadata,
 }
@@ -121,4 +151,42 @@ impl Workspace {
         }
         Ok(timeline)
     }
+}
+
+/// Runs work on the timeline of the task's archive.
+pub(crate) async fn on_timeline<T, W>(
+    host: &impl Host,
+    load: Load,
+    work: impl FnOnce(Timeline) -> W + Send + 'static,
+) -> Result<T, Failure>
+where
+    T: Default + Send + 'static,
+    W: Future<Output = Result<T, Failure>> + 'static,
+{
+    let storage = host.open_archive()?;
+    host.execute(load, async move |workspace| {
+        Box::pin(work(workspace.timeline(storage).await?)).await
+    })
+    .await
+}
+
+pub(crate) async fn read_catalog(host: &impl Host) -> Result<Catalog, Failure> {
+    let storage = host.open_archive()?;
+    Ok(
+        pitr_archive::catalog::read(storage.as_ref(), &SystemClock::new())
+            .await?
+            .catalog,
+    )
+}
+
+pub(crate) async fn change_catalog(
+    host: &impl Host,
+    change: impl Fn(&mut Catalog) + Send + 'static,
+) -> Result<(), Failure> {
+    // A job may have run for days since that was checked.
+    host.require_owner().await?;
+    on_timeline(host, Load::Metadata, async move |timeline| {
+        catalog::record(timeline.archive(), change).await.map(drop)
+    })
+    .await
 }

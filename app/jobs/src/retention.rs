@@ -5,14 +5,19 @@ use std::time::Duration;
 use pitr_authority::{AuthorityError, archive_identity};
 use pitr_failure::Failure;
 use pitr_format::Ts;
+use pitr_foundation::time;
 use pitr_operations::retention::long_term::store_policy;
-use pitr_operations::retention::period::delete_expired;
+use pitr_operations::retention::period::{Expired, Expiry};
+use pitr_operations::retention::require_intact;
 use pitr_timeline::br;
 use pitr_timeline::running::require_deletions;
 use pitr_timeline::states::PolicyChange;
 
-use crate::{Host, Job, Load};
+use crate::host::{on_timeline, read_catalog};
+use crate::read_back::read_snapshot;
+use crate::{Host, Job, Load, Routine};
 
+pub(crate) const NAME: &str = "retention";
 const MAX_INTERVAL: Duration = Duration::from_secs(3600);
 /// Runs per retention period, at least: two for each snapshot that is taken by default.
 const RUNS_PER_PERIOD: u32 = 14;
@@ -23,6 +28,7 @@ pub struct RetentionJob {
     pause: Duration,
     needs_br_pin: bool,
     policy: PolicyChange,
+    routine: Routine,
     /// Everything before this snapshot is deleted, so there is nothing to plan until the next one is old enough.
     deleted_before: Option<Ts>,
 }
@@ -36,8 +42,26 @@ impl RetentionJob {
             pause: flush_interval,
             needs_br_pin: false,
             policy: PolicyChange::default(),
+            routine: Routine::default(),
             deleted_before: None,
         }
+    }
+
+    /// Makes it cooperate with the audit, and retain two snapshots if they follow the need.
+    #[must_use]
+    pub fn with_routine(self, routine: Routine) -> Self {
+        RetentionJob { routine, ..self }
+    }
+
+    async fn expire(&self, host: &impl Host, expiry: Expiry) -> Result<Expired, Failure> {
+        let needs_br_pin = self.needs_br_pin;
+        on_timeline(host, Load::Data, async move |timeline| {
+            if needs_br_pin {
+                br::require_pin(timeline.archive()).await?;
+            }
+            expiry.run(timeline).await
+        })
+        .await
     }
 
     /// If set, nothing is deleted unless [`BrBackups`](crate::BrBackups) has run recently.
@@ -84,23 +108,45 @@ impl<H: Host> Job<H> for RetentionJob {
         // Reported from the first run on, not only once something has expired.
         require_deletions(&storage).await?;
 
-        let RetentionJob {
-            period,
-            deleted_before,
-            needs_br_pin,
-            ..
-        } = *self;
-        let checkpoint = host.checkpoint().await?;
-        self.deleted_before = host
-            .execute(Load::Data, async move |workspace| {
-                let timeline = workspace.timeline(storage).await?;
-                if needs_br_pin {
-                    br::require_pin(timeline.archive()).await?;
-                }
-                delete_expired(timeline, period, checkpoint, deleted_before).await
-            })
-            .await?;
-        self.pause = MAX_INTERVAL.min(period / RUNS_PER_PERIOD);
+        let (catalog, now) = (read_catalog(host).await?, host.now().await?);
+        let is_by_need = self.routine.is_by_need(&catalog);
+        let audited = catalog
+            .upkeep
+            .snapshots
+            .iter()
+            .filter(|(_, reading)| is_by_need && reading.audited <= now);
+        let known_checkpoint = host.checkpoint().await?;
+        let is_log_running = known_checkpoint.is_some_and(|at| time::lag(now, at) < MAX_INTERVAL);
+        // On a full storage, the snapshot or the audit for which expired data waits needs the space of that data. Stores report this in
+        // many ways, so the error is not examined.
+        let can_wait = is_log_running || !host.do_snapshots_or_audits_fail();
+        let mut expiry = Expiry {
+            period: self.period,
+            known_checkpoint,
+            deleted_before: self.deleted_before,
+            keeps_two: is_by_need && can_wait,
+            awaits_audit: self.routine.audits && can_wait,
+            intact: Some(
+                audited
+                    .map(|(folder, reading)| (folder.clone(), time::lag(now, reading.audited)))
+                    .collect(),
+            ),
+        };
+        let mut expired = self.expire(host, expiry.clone()).await?;
+
+        // Waiting for the audit that reads the same snapshot saves a pass. But a log that has stopped may need the space.
+        let waits = is_by_need
+            && is_log_running
+            && expired
+                .read_by_audit_of
+                .is_some_and(|at| time::lag(now, at) < self.period / 4);
+        if let Some(folder) = expired.unread.take().filter(|_| !waits) {
+            require_intact(read_snapshot(host, NAME, &folder).await?, &storage.uri())?;
+            expiry.intact = Some(vec![(folder, Duration::ZERO)]);
+            expired = self.expire(host, expiry).await?;
+        }
+        self.deleted_before = expired.deleted_before;
+        self.pause = MAX_INTERVAL.min(self.period / RUNS_PER_PERIOD);
         Ok(())
     }
 }

@@ -6,21 +6,25 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use pitr_archive::inventory::LastCheck;
-use pitr_env::SystemClock;
 use pitr_failure::Failure;
 use pitr_format::Ts;
-use pitr_format::catalog::DamagedObject;
+use pitr_format::catalog::upkeep::Cadence;
+use pitr_format::catalog::{Catalog, DamagedObject};
 use pitr_foundation::time;
 use pitr_foundation::time::Schedule;
 use pitr_operations::snapshot::{due, request};
 use pitr_timeline::Timeline;
 
-use crate::{CHECK_INTERVAL, Host, Job, backoff};
+use crate::host::{change_catalog, read_catalog};
+use crate::index_builds::{self, Review};
+use crate::{CHECK_INTERVAL, Host, Job, Routine, backoff};
 
 /// The archive that `serve` protects by itself gets its first snapshot this soon.
 const FIRST_CHECK_DELAY: Duration = Duration::from_secs(1);
 /// How often to check whether a restore bypassed the log, which takes one listing.
 const BYPASS_CHECK_INTERVAL: Duration = Duration::from_secs(30);
+/// How often the need is checked within the shortest interval. Each check lists the log since the newest snapshot.
+const NEED_CHECKS_PER_INTERVAL: u32 = 24;
 
 /// When snapshots are taken. With neither, only in place of one that became useless.
 #[derive(Clone, Debug)]
@@ -43,6 +47,14 @@ impl SnapshotTimes {
         interval.into_iter().chain(since_last).min()
     }
 
+    /// The seconds between the last two times of the schedule.
+    fn scheduled_interval(&self) -> Option<u64> {
+        let schedule = self.schedule.as_ref()?;
+        let last = schedule.last(Timestamp::now())?;
+        let before = schedule.last(last - Duration::from_secs(1))?;
+        Some(last.duration_since(before).unsigned_abs().as_secs())
+    }
+
     /// Whether a time of the schedule came between two moments.
     fn has_come(&self, after: Timestamp, until: Timestamp) -> bool {
         let schedule = self.schedule.as_ref();
@@ -53,10 +65,13 @@ impl SnapshotTimes {
 /// Takes snapshots of the cluster.
 pub struct Snapshots {
     times: SnapshotTimes,
+    routine: Option<Routine>,
     /// Time between two checks of the age of the newest snapshot.
     age_check_interval: Duration,
     /// The last of them by the clock of PD, or the first run.
     age_checked: Option<Ts>,
+    /// When a check last found no need for an early snapshot.
+    need_checked: Ts,
     /// A protected archive is not yet known to have a snapshot, so every run checks.
     is_urgent: bool,
     /// The last run by the clock of this machine, which the schedule follows.
@@ -75,12 +90,11 @@ struct RecordedLosses {
 }
 
 impl RecordedLosses {
-    async fn read(host: &impl Host) -> Result<Self, Failure> {
+    async fn read(host: &impl Host, catalog: &Catalog) -> Result<Self, Failure> {
         let storage = host.open_archive()?;
-        let stored = pitr_archive::catalog::read(storage.as_ref(), &SystemClock::new()).await?;
         let check = LastCheck::read(&storage).await?.unwrap_or_default();
         Ok(RecordedLosses {
-            damage: stored.catalog.damage,
+            damage: catalog.damage.clone(),
             missing: check.missing(),
         })
     }
@@ -96,7 +110,9 @@ impl Snapshots {
             } else {
                 CHECK_INTERVAL.min(interval / 4)
             },
+            routine: None,
             age_checked: None,
+            need_checked: Ts::ZERO,
             is_urgent: is_protected,
             last_run: Timestamp::now(),
             failures: 0,
@@ -105,9 +121,108 @@ impl Snapshots {
         }
     }
 
+    /// Lets snapshots follow the need where `routine` asks for that. `interval` is then the least time between two.
+    #[must_use]
+    pub fn with_routine(self, routine: Routine) -> Self {
+        Snapshots {
+            routine: Some(routine),
+            ..self
+        }
+    }
+
+    /// Returns the interval that applies now. It cannot fail, so that it never prevents the snapshot after a loss.
+    async fn current_interval(&mut self, host: &impl Host, catalog: &Catalog, now: Ts) -> Duration {
+        let min = self.times.interval;
+        let Some(cadence) = self.routine.map(|routine| routine.cadence(catalog)) else {
+            return min;
+        };
+        self.record_cadence(host, catalog, cadence).await;
+        let Some(max) = cadence.max_snapshot_seconds.map(Duration::from_secs) else {
+            return min;
+        };
+        if time::lag(now, self.need_checked) < min / NEED_CHECKS_PER_INTERVAL {
+            return max;
+        }
+
+        let checking = async {
+            let timeline = Timeline::open(host.open_archive()?, Default::default()).await?;
+            due::age_by_need(&timeline, now, [min, max]).await
+        };
+        match checking.await {
+            Ok(interval) if interval < max => return interval,
+            Ok(_) => self.need_checked = now,
+            Err(failure) => tracing::warn!(
+                task = host.task_name(),
+                reason = failure.one_line(),
+                "it is not known whether the archive needs an early snapshot"
+            ),
+        }
+        max
+    }
+
+    /// Records the intervals for `status`, `check` and `estimate`.
+    async fn record_cadence(&self, host: &impl Host, catalog: &Catalog, mut cadence: Cadence) {
+        if self.times.interval.is_zero() {
+            cadence.snapshot_seconds = self.times.scheduled_interval().unwrap_or_default();
+        }
+        let change = move |catalog: &mut Catalog| catalog.upkeep.cadence = Some(cadence);
+        if catalog.start.is_some()
+            && catalog.upkeep.cadence != Some(cadence)
+            && let Err(failure) = change_catalog(host, change).await
+        {
+            // The jobs that depend on writes report the cause.
+            tracing::debug!(
+                reason = failure.one_line(),
+                "the intervals are not recorded"
+            );
+        }
+    }
+
+    /// Returns how old the newest snapshot may be, if this run has to check that.
+    async fn max_age(
+        &mut self,
+        host: &impl Host,
+        pd_now: Ts,
+        now: Timestamp,
+    ) -> Result<Option<Duration>, Failure> {
+        let is_due = self.is_age_check_due(pd_now, now);
+        let catalog = match read_catalog(host).await {
+            // The check of the age reports it.
+            Err(_) if !is_due || (self.times.max_age(now).is_none() && !self.is_protected) => {
+                return Ok(None);
+            }
+            read => read?,
+        };
+        let is_by_need = self
+            .routine
+            .is_some_and(|routine| routine.is_by_need(&catalog));
+        let review = index_builds::review(host, &catalog, is_by_need).await?;
+        if review == Review::Waiting {
+            return Ok(None);
+        }
+
+        let has_new_losses = self.has_new_losses(host, &catalog).await;
+        if has_new_losses {
+            self.need_checked = Ts::ZERO;
+        }
+        let mut regular = None;
+        if is_due || (has_new_losses && is_by_need) {
+            let times = SnapshotTimes {
+                interval: self.current_interval(host, &catalog, pd_now).await,
+                ..self.times.clone()
+            };
+            // A protected archive gets a first snapshot whatever the schedule is.
+            regular = times
+                .max_age(now)
+                .or(self.is_protected.then_some(Duration::MAX));
+        }
+        let requested = requested_age(host, has_new_losses || is_due, review).await;
+        Ok(requested.into_iter().chain(regular).min())
+    }
+
     /// Whether a loss was recorded since the last run. An archive that cannot be read is reported by the check of the age.
-    async fn has_new_losses(&mut self, host: &impl Host) -> bool {
-        match RecordedLosses::read(host).await {
+    async fn has_new_losses(&mut self, host: &impl Host, catalog: &Catalog) -> bool {
+        match RecordedLosses::read(host, catalog).await {
             Ok(losses) if losses != self.known_losses => {
                 self.known_losses = losses;
                 true
@@ -151,17 +266,12 @@ impl<H: Host> Job<H> for Snapshots {
     }
 
     async fn run(&mut self, host: &H) -> Result<(), Failure> {
-        let now = Timestamp::now();
-        let is_due = self.is_age_check_due(host.now().await?, now);
-        // A protected archive gets a first snapshot whatever the schedule is.
-        let any = self.is_protected.then_some(Duration::MAX);
-        let regular = self.times.max_age(now).or(any).filter(|_| is_due);
-        let has_new_losses = self.has_new_losses(host).await;
-        let requested = requested_age(host, is_due || has_new_losses).await;
-        let Some(age) = requested.into_iter().chain(regular).min() else {
-            return Ok(());
+        let pd_now = host.now().await?;
+        let taken = match self.max_age(host, pd_now, Timestamp::now()).await {
+            Ok(None) => return Ok(()),
+            Ok(Some(age)) => host.ensure_snapshot(age).await,
+            Err(failure) => Err(failure),
         };
-        let taken = host.ensure_snapshot(age).await;
         self.failures = if taken.is_ok() { 0 } else { self.failures + 1 };
         host.report_snapshots(self.failures, taken.as_ref().err());
         self.is_urgent &= taken.is_err();
@@ -175,13 +285,15 @@ impl<H: Host> Job<H> for Snapshots {
 
 /// How old the newest snapshot may be, whatever the schedule is. Requests in PD are cheap to check; the verdict is asked only if
 /// `is_due`. `None` if no additional snapshot is needed.
-async fn requested_age(host: &impl Host, is_due: bool) -> Option<Duration> {
+async fn requested_age(host: &impl Host, is_due: bool, review: Review) -> Option<Duration> {
     let found = async {
         let archive = host.open_archive()?;
         if let Some(after) = host.last_uncovered_import(&archive).await? {
             return Ok(Some(time::lag(host.now().await?, after)));
         }
-        if let Some(due) = host.requested_snapshot(&archive).await? {
+        if let Some(due) = host.requested_snapshot(&archive).await?
+            && !(due.may_be_ddl && review == Review::Pending)
+        {
             let age = time::lag(host.now().await?, Ts::new(due.after));
             let least = due
                 .is_repeated

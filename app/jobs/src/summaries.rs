@@ -1,11 +1,12 @@
-//! Summarizes each new snapshot, so that a restore does not have to read it. Only in one process.
+//! Summarizes each new snapshot, so that a restore does not have to read it.
 
 use std::time::Duration;
 
-use pitr_env::SystemClock;
 use pitr_failure::Failure;
-use pitr_operations::snapshot::summarizer::Summarizer;
+use pitr_operations::snapshot::summarizer::{self, Summarizer};
 
+use crate::host::{on_timeline, read_catalog};
+use crate::parts::{self, Part};
 use crate::{Host, Job, Load};
 
 /// With nothing to do, a check reads the catalog and the size of one summary.
@@ -14,6 +15,9 @@ const IDLE_PAUSE: Duration = Duration::from_secs(30);
 const PAUSE_BETWEEN_STEPS: Duration = Duration::from_millis(100);
 /// Files that are read before the summary is stored. A restart repeats at most this much.
 const STEP_BYTES: u64 = 2 << 30;
+
+/// Parts whose results wait in PD before they are stored. Each has at most 128 KiB.
+const PARTS_PER_BATCH: usize = 256;
 
 /// Completes the summaries of all snapshots.
 pub struct Summaries {
@@ -54,12 +58,16 @@ impl<H: Host> Job<H> for Summaries {
     async fn run(&mut self, host: &H) -> Result<(), Failure> {
         self.is_busy = false;
         let storage = host.open_archive()?;
-        let catalog = pitr_archive::catalog::read(storage.as_ref(), &SystemClock::new())
-            .await?
-            .catalog;
+        let catalog = read_catalog(host).await?;
         let Some(pending) = self.summarizer.next(&storage, &catalog).await? else {
             return Ok(());
         };
+        let _turn = host.summary_turn().await;
+        if !self.summarizer.has_begun(&pending) {
+            summarize_in_parts(host, &pending.folder).await?;
+        }
+
+        // This reads a small snapshot, and whatever the parts have left out.
         let (mut summarizer, step_bytes) = (self.summarizer.clone(), self.step_bytes);
         let step = host.execute(Load::Data, async move |workspace| {
             let timeline = workspace.timeline(storage).await?;
@@ -72,4 +80,29 @@ impl<H: Host> Job<H> for Summaries {
         self.is_busy = true;
         Ok(())
     }
+}
+
+async fn summarize_in_parts(host: &impl Host, folder: &str) -> Result<(), Failure> {
+    let (own, min_bytes) = (folder.to_owned(), host.min_part_bytes());
+    let missing = on_timeline(host, Load::Metadata, async move |timeline| {
+        summarizer::missing_parts(&timeline, &own, min_bytes).await
+    })
+    .await?;
+    if missing.len() < 2 {
+        return Ok(());
+    }
+    for batch in missing.chunks(PARTS_PER_BATCH) {
+        let folder = folder.to_owned();
+        let work = batch
+            .iter()
+            .map(|keys| Part::Summarize(folder.clone(), keys.clone()))
+            .collect();
+        let (found, _) = parts::complete(host, "summaries", work).await?;
+        let found: Vec<_> = batch.iter().cloned().zip(found).collect();
+        on_timeline(host, Load::Metadata, async move |timeline| {
+            summarizer::add_parts(&timeline, &folder, &found).await
+        })
+        .await?;
+    }
+    Ok(())
 }

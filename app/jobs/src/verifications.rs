@@ -12,17 +12,28 @@ use pitr_storage::SharedStorage;
 use pitr_timeline::last_runs::{self, Kind, LastRun};
 use pitr_timeline::{LogSource, Timeline, When};
 
-use crate::{CHECK_INTERVAL, Host, Job, Load, Workspace};
+use crate::host::read_catalog;
+use crate::{CHECK_INTERVAL, Host, Job, Load, Routine, Workspace};
 
 /// Runs test restores.
 pub struct Verifications {
+    routine: Routine,
     interval: Duration,
 }
 
 impl Verifications {
     /// `interval` is the time between two test restores.
     pub fn new(interval: Duration) -> Self {
-        Verifications { interval }
+        Verifications {
+            routine: Routine::default(),
+            interval,
+        }
+    }
+
+    /// Leaves the default test restores to the [rotation](crate::Rotation), where that runs.
+    #[must_use]
+    pub fn with_routine(self, routine: Routine) -> Self {
+        Verifications { routine, ..self }
     }
 }
 
@@ -39,6 +50,9 @@ impl<H: Host> Job<H> for Verifications {
     }
 
     async fn run(&mut self, host: &H) -> Result<(), Failure> {
+        if self.routine.is_verify_default && self.routine.is_by_need(&read_catalog(host).await?) {
+            return Ok(());
+        }
         let storage = host.open_archive()?;
         let runs = last_runs::read(&storage).await?;
         let last = runs.iter().find(|run| run.kind == Kind::Restore);

@@ -68,7 +68,7 @@ impl Estimate {
             region_bytes,
             ..Writing::default()
         };
-        let regions = plan.partitions(writing, &options) as u64;
+        let regions = plan.partitions(writing, &options).len() as u64;
         let (progress, began) = (Arc::new(Progress::default()), Instant::now());
         let tried = timeout(
             TRIED_FOR,

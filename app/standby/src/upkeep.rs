@@ -8,6 +8,7 @@ use pitr_archive::Archive;
 use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
 use pitr_foundation::time;
+use pitr_timeline::holds::STANDBY_PIN_PREFIX;
 use pitr_timeline::{Begin, holds};
 use tokio::time::{Instant, sleep};
 
@@ -250,7 +251,7 @@ fn record(state: &mut State, cursor: &Cursor, difference: Option<String>, ended:
 }
 
 fn pin_prefix(standby: &Standby) -> String {
-    format!("standby-{}-", standby.cluster.id())
+    format!("{STANDBY_PIN_PREFIX}{}-", standby.cluster.id())
 }
 
 /// Removes all pins of a standby.

@@ -20,10 +20,11 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::Timeline;
-use crate::archive;
 use crate::archive::oldest_change;
+use crate::daily_work::{Amounts, DEFAULT_CADENCE, DailyWork};
 use crate::recovery_window::ArchiveFacts;
 use crate::states::{KeepPolicy, PolicyChange, STATES_DIR, store};
+use crate::{archive, base};
 
 /// How much of the log is measured.
 const MEASURED: Duration = Duration::from_secs(24 * 3600);
@@ -107,7 +108,8 @@ pub struct Price {
 }
 
 impl Rates {
-    fn storing(self, bytes: u64) -> f64 {
+    /// Returns the price of storing so many bytes for a month.
+    pub fn storing(self, bytes: u64) -> f64 {
         bytes as f64 / f64::from(1_u32 << 30) * self.gib_month
     }
 }
@@ -207,6 +209,12 @@ pub struct ArchiveCost {
     /// The projected cost of long-term states; absent without a policy.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub long_term: Option<LongTermCost>,
+    /// An average day with the future snapshots and checks; absent without a snapshot.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub daily: Option<DailyWork>,
+    /// Whether `daily` assumes the defaults of `serve --retention 7d`, because no `serve` has recorded its settings.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub assumes_defaults: bool,
 }
 
 impl ArchiveCost {
@@ -234,7 +242,28 @@ impl ArchiveCost {
         let long_term = (!policy.is_empty())
             .then(|| LongTermCost::new(policy, state_bytes, monthly_change_percent, rates));
 
+        let cadence = timeline.archive().catalog().upkeep.cadence;
+        let mut daily = None;
+        if let Some(snapshot) = facts.usable().next_back() {
+            let files = base::read_list(storage, snapshot).await?.meta.files;
+            let amounts = Amounts {
+                data_bytes: files.iter().map(|file| file.total_bytes).sum(),
+                snapshot_bytes: snapshot.bytes,
+                snapshot_files: files.len() as u64,
+                log_bytes: measured.monthly.map_or(0, |monthly| monthly.log_bytes / 30),
+                log_objects: measured
+                    .monthly
+                    .map_or(0, |monthly| monthly.write_requests / 30),
+                stored_bytes: measured.stored_bytes.log + measured.stored_bytes.snapshots,
+            };
+            daily = Some(DailyWork::predict(
+                &cadence.unwrap_or(DEFAULT_CADENCE),
+                &amounts,
+            ));
+        }
         Ok(ArchiveCost {
+            daily,
+            assumes_defaults: daily.is_some() && cadence.is_none(),
             archive: storage.uri(),
             stored_bytes: measured.stored_bytes,
             monthly: measured.monthly,

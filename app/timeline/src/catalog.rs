@@ -224,6 +224,13 @@ pub fn truncate(catalog: &mut Catalog, until: Ts) {
     catalog.truncated_to = until;
     catalog.snapshots.retain(|entry| entry.at >= until);
     catalog.prune_snapshot_heads();
+    let remains = |folder: &String| {
+        catalog
+            .snapshots
+            .iter()
+            .any(|entry| entry.folder == *folder)
+    };
+    catalog.upkeep.snapshots.retain(|folder, _| remains(folder));
     let expired = catalog
         .unlogged
         .iter()

@@ -19,6 +19,7 @@ use pitr_foundation::cluster::{Cluster, scan};
 use pitr_foundation::{ranges, time};
 use pitr_proto::backup::File;
 use pitr_restore_worker::base::Base;
+use pitr_restore_worker::restore::Partition;
 use pitr_restore_worker::restore::{
     KnownFiles, Ledger, MemoryLedger, Outcome, PartitionIndex, SharedRestore, Versions,
 };
@@ -323,11 +324,11 @@ impl CheckedState {
         self
     }
 
-    /// Into how many partitions it is divided.
-    pub fn partitions(&self, writing: Writing<'_>, options: &RestoreOptions) -> usize {
+    /// The partitions into which it is divided.
+    pub fn partitions(&self, writing: Writing<'_>, options: &RestoreOptions) -> Vec<Partition> {
         let defaults = Default::default();
         let restore = self.restore(writing, options, &defaults);
-        restore.partitions(options).len()
+        restore.partitions(options)
     }
 
     /// Finds what has to be read for each partition. The result stays in `dir`.

@@ -24,6 +24,9 @@ use super::assessment::{self, Content};
 use super::running::running;
 use super::{Timeline, When, catalog, doubts, references, resolve};
 
+/// How the name of the pin of a standby begins.
+pub const STANDBY_PIN_PREFIX: &str = "standby-";
+
 /// Letters of a name at most.
 const LONGEST: usize = 64;
 

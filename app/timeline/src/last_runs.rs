@@ -87,6 +87,9 @@ pub struct LastRun {
     /// What was read for it; absent in results of older versions.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub read: Option<ReadAmounts>,
+    /// The percentage of the data that was verified; absent if that was all of it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub share_percent: Option<u32>,
     /// What failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub problem: Option<String>,
@@ -109,6 +112,8 @@ struct Stored {
     keys: u64,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     read: Option<ReadAmounts>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    share_percent: Option<u32>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     problem: Option<String>,
 }
@@ -142,6 +147,7 @@ impl LastRun {
             outcome,
             keys,
             read: Some(read),
+            share_percent: None,
             problem,
         })
     }
@@ -156,11 +162,13 @@ impl LastRun {
     pub fn line(&self) -> String {
         let problem = self.problem.as_ref();
         format!(
-            "{} in {:.1} s at {}, for {}{}",
+            "{} in {:.1} s at {}, for {}{}{}",
             self.outcome.as_str(),
             self.milliseconds as f64 / 1000.0,
             self.at.to_second(),
             self.moment.to_second(),
+            self.share_percent
+                .map_or(String::new(), |share| format!(" ({share}% of the data)")),
             problem.map_or(String::new(), |problem| format!(": {problem}")),
         )
     }
@@ -175,6 +183,7 @@ pub async fn keep(archive: &SharedStorage, run: &LastRun) {
         outcome: run.outcome,
         keys: run.keys,
         read: run.read,
+        share_percent: run.share_percent,
         problem: run.problem.clone(),
     };
     json::write_result(archive, run.kind.object(), &stored).await;
@@ -193,6 +202,7 @@ pub async fn read(archive: &SharedStorage) -> Result<Vec<LastRun>, StorageError>
                 outcome: stored.outcome,
                 keys: stored.keys,
                 read: stored.read,
+                share_percent: stored.share_percent,
                 problem: stored.problem,
             });
         }

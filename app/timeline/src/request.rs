@@ -199,6 +199,13 @@ impl LogSource {
         Box::pin(self.choose().await?.check()).await
     }
 
+    /// Like [`LogSource::open`], but reads only the metadata of the selected keys if the index allows that.
+    pub async fn open_by_keys(&self) -> Result<CheckedState, Failure> {
+        let mut chosen = self.choose().await?;
+        chosen.plan_by_keys(u64::MAX).await;
+        Box::pin(chosen.check()).await
+    }
+
     /// The first half of [`LogSource::open`], which reads no metadata of the log.
     pub async fn choose(&self) -> Result<ChosenLog, Failure> {
         // Every reader contains this future, and an unoptimized build has several copies of it on the stack.

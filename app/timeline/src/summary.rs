@@ -52,7 +52,8 @@ pub async fn load(snapshot: &Base, folder: &str) -> Result<KnownFiles, StorageEr
     Ok(summary.unwrap_or_default().watching(is_mark))
 }
 
-fn decode(snapshot: &Base, stored: &[u8]) -> Option<KnownFiles> {
+/// Reads the stored form; `None` if it is damaged.
+pub fn decode(snapshot: &Base, stored: &[u8]) -> Option<KnownFiles> {
     let Some(encrypted) = stored.strip_prefix(ENCRYPTED_HEAD) else {
         return KnownFiles::from_bytes(stored);
     };
@@ -82,6 +83,15 @@ fn or_empty<T: Default>(decoded: Option<T>, path: &str) -> T {
 
 /// Writes the summary of a snapshot.
 pub async fn store(snapshot: &Base, summary: &KnownFiles) -> Result<(), Failure> {
+    let bytes = encode(snapshot, summary)?;
+    Ok(snapshot
+        .storage
+        .put(&path(&snapshot.folder), bytes.into())
+        .await?)
+}
+
+/// Returns the stored form.
+pub fn encode(snapshot: &Base, summary: &KnownFiles) -> Result<Vec<u8>, Failure> {
     let (path, mut bytes) = (path(&snapshot.folder), summary.to_bytes());
     // The cipher is its own inverse.
     if let Some(cipher) = &snapshot.decrypt {
@@ -89,7 +99,7 @@ pub async fn store(snapshot: &Base, summary: &KnownFiles) -> Result<(), Failure>
         cipher(&iv, 0, &mut bytes).map_err(|why| Failure::new(Code::Internal, why).at(&path))?;
         bytes = [ENCRYPTED_HEAD, &iv, &bytes].concat();
     }
-    Ok(snapshot.storage.put(&path, bytes.into()).await?)
+    Ok(bytes)
 }
 
 /// Like [`store`], for a command that succeeds without it.

@@ -50,6 +50,7 @@ pub async fn run(args: Args) -> Outcome {
             .cloned(),
         clouds: environment(),
         key: None,
+        snapshot_rate_limit: None,
     };
     let mut seen = Report::default();
     if let Some(file) = &args.config {
@@ -57,6 +58,7 @@ pub async fn run(args: Args) -> Outcome {
             Ok((config, security)) => {
                 seen = findings::look(&config, &security);
                 request.clouds = environment_of(&config.storage);
+                request.snapshot_rate_limit = config.snapshot_rate();
                 if let (None, Some(url)) = (&request.storage, &config.storage.url) {
                     request.storage = Some(url.location()?.clone());
                 }

@@ -52,6 +52,7 @@ pub async fn run(args: Args) -> Outcome {
         storage: None,
         clouds: environment(),
         key: None,
+        snapshot_rate_limit: None,
     };
     let version = env!("CARGO_PKG_VERSION");
     let bundle = collect(version, &request, args.sidecar.as_deref()).await;

@@ -4,8 +4,10 @@ use std::time::Duration;
 
 use indicatif::HumanCount;
 use pitr_failure::Exit;
+use pitr_foundation::plural::counted;
 use pitr_foundation::storage::quoted;
 use pitr_timeline::archive_cost::{ArchiveCost, Confidence, LongTermCost, Price, Rates};
+use pitr_timeline::daily_work::DailyWork;
 
 use super::args::{OutputArgs, StorageArgs};
 use super::keep_args::KeepArgs;
@@ -21,8 +23,9 @@ Examples:
   tikv-pitr estimate --keep-monthly 12 --keep-yearly 7 -s s3://BUCKET/prod
 
 The default rates are examples in US dollars; use those of your provider. Monthly figures are
-extrapolated from the last day of the log. Reads, data transfer and future snapshots are not
-included. The `--keep-*` flags price another policy for long-term states, and change nothing.";
+extrapolated from the last day of the log. `retained`, `daily` and `jobs` also include future
+snapshots and checks. No price includes reads or data transfer. The `--keep-*` flags price another
+policy for long-term states, and change nothing.";
 
 /// Arguments of `estimate`.
 #[derive(Debug, clap::Args)]
@@ -125,6 +128,31 @@ fn price_text(price: &Price, digits: i32) -> String {
     )
 }
 
+fn daily_text(cost: &ArchiveCost, daily: &DailyWork) -> String {
+    let snapshots = match daily.snapshot_interval_seconds {
+        Some(seconds) => format!("a snapshot every {}", lasting(seconds)),
+        None => "no scheduled snapshots".to_owned(),
+    };
+    let assumption = if cost.assumes_defaults {
+        ", assuming `serve --retention 7d`"
+    } else {
+        ""
+    };
+    format!(
+        "retained:   about {} ({} per month) with {snapshots}{assumption}\n\
+         daily:      about {} written, {} read, {} requests, and {} scanned by the stores\n\
+         jobs:       up to {} CPU seconds a day, for which `serve` should offer {}",
+        rounded_bytes(daily.stored_bytes, 2),
+        money(cost.price.rates.storing(daily.stored_bytes), 2),
+        rounded_bytes(daily.written_bytes, 2),
+        rounded_bytes(daily.read_bytes, 2),
+        rounded(daily.requests as f64, 2),
+        rounded_bytes(daily.scanned_bytes, 2),
+        daily.cpu_seconds.ceil(),
+        counted(daily.processors, "processor"),
+    )
+}
+
 fn long_term_text(cost: &LongTermCost) -> String {
     if cost.state_bytes == 0 {
         return "unknown: the archive has no snapshot with data yet".to_owned();
@@ -181,6 +209,7 @@ fn text(cost: &ArchiveCost) -> String {
         lines.push("monthly:    unknown: the log has just started".to_owned());
     }
     lines.push(format!("price:      {}", price_text(&cost.price, digits)));
+    lines.extend(cost.daily.iter().map(|daily| daily_text(cost, daily)));
     if let Some(long_term) = &cost.long_term {
         lines.push(format!("long-term:  {}", long_term_text(long_term)));
     }
@@ -239,6 +268,8 @@ mod tests {
             thousand_writes: 0.005,
         };
         let text = text(&ArchiveCost {
+            daily: None,
+            assumes_defaults: false,
             archive: "s3://b/p".to_owned(),
             stored_bytes,
             monthly,

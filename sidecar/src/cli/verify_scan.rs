@@ -8,6 +8,7 @@ use pitr_format::{EncodedKey, EncodedRange, Ts};
 use pitr_foundation::cluster::{Cluster, scan};
 use pitr_foundation::ranges::RawRange;
 use pitr_foundation::time::{self, Point};
+use pitr_operations::verification::while_gc_is_held;
 use pitr_timeline::time_gate::Limit;
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -20,7 +21,7 @@ Examples:
   tikv-pitr verify scan -u PD:2379
   tikv-pitr verify scan --at -5m --prefix user- -u PD:2379
 
-Two clusters with the same keys and values have the same digest.";
+Two clusters with the same keys and values have the same digest. The scan blocks GC, and fails if GC has passed its time.";
 
 /// Arguments of `verify scan`.
 #[derive(Debug, clap::Args)]
@@ -69,7 +70,7 @@ pub async fn run(args: Args) -> Outcome {
                 bar.set_position(ends.partition_point(|end| end[..] <= *last.as_bytes()) as u64);
             }
         };
-        scan::digest(&cluster, &wanted, at, advance).await?
+        while_gc_is_held(&cluster, at, scan::digest(&cluster, &wanted, at, advance)).await??
     };
     let report = Report {
         cluster_id: cluster.pd.cluster_id(),

@@ -175,6 +175,22 @@ fn the_end_of_a_task_lets_go_of_gc_at_once() {
 }
 
 #[test]
+fn verify_scan_refuses_a_time_that_gc_has_passed_and_leaves_no_hold() {
+    let cluster = Cluster::start_with(|config| config.gc_states = true);
+    let client = Client::of(&cluster);
+    client.put(b"key", b"old");
+    let old = client.now();
+    client.put(b"key", b"new");
+    let scan = |at: Ts| cluster.run(&["verify", "scan", "--json", "--at", &at.to_string()]);
+    assert_eq!(scan(old).json()["keys"], 1);
+
+    let now = client.now();
+    let reached = client.ask(|pd| async move { pd.raise_txn_safe_point(now).await });
+    assert_eq!(reached.unwrap(), now);
+    scan(old).fails_with(22, &["GC has removed"]);
+}
+
+#[test]
 fn nobody_moves_gc_unless_asked_to() {
     let (cluster, archive) = (Cluster::start(), Storage::new());
     cluster.log_start(&archive.url()).json();

@@ -97,9 +97,9 @@ fn in_thirty_days_the_archive_stops_growing_and_the_last_seven_can_always_be_res
     for day in 0..30_usize {
         calendar.write_and_pass_a_day();
         let yesterday = calendar.days[day];
-        calendar.wait_for_job("the snapshot of the day, and the retention", || {
+        calendar.wait_for_job("the snapshot of the week, and the retention", || {
             let found = snapshots(&archive);
-            found.last() > Some(&yesterday) && found.len() <= 9
+            found.last() > Some(&yesterday.earlier(6 * DAY_MS)) && found.len() <= 2
         });
         let start = calendar
             .client
@@ -135,9 +135,9 @@ fn in_thirty_days_the_archive_stops_growing_and_the_last_seven_can_always_be_res
         assert_eq!(restored.code, 0, "day {day}: {}", restored.stderr);
         assert_eq!(target.scan_digest(at), calendar.cluster.scan_digest(at));
     }
-    assert_eq!(value_at(&archive, "day", calendar.days[19]), None);
+    assert_eq!(value_at(&archive, "day", calendar.days[13]), None);
     calendar.wait_for_job("the log of expired days is gone", || {
-        log_files(archive.dir()) <= 10
+        log_files(archive.dir()) <= 16
     });
 }
 
@@ -258,7 +258,8 @@ fn without_a_store_tikv_writes_the_log_and_log_start_detects_that() {
 #[test]
 fn a_clone_of_the_cluster_deletes_nothing_from_the_archive_of_the_original() {
     let (mut calendar, archive) = (Calendar::with_days_left(3), Storage::new());
-    let original = serve(&calendar.cluster, &archive, &["--retention", "7d"]);
+    let daily = ["--retention", "7d", "--set", "snapshot-interval=1d"];
+    let original = serve(&calendar.cluster, &archive, &daily);
     for count in 1..=4 {
         wait_until("the snapshot of the day", || {
             snapshots(&archive).len() == count

@@ -42,7 +42,12 @@ const READS: [&str; 21] = [
 ];
 
 /// Lines of the source that belong to another condition than those that are made here.
-const ELSEWHERE: [(&str, &str); 12] = [
+const ELSEWHERE: [(&str, &str); 14] = [
+    (
+        "/tikv-pitr/v1/work/open/",
+        "a job with several parts (`test_daily_work.py`)",
+    ),
+    ("/tikv-pitr/v1/work/sets/", "the same"),
     (
         "/tikv-pitr/v1/restored/imports",
         "`ImportSST` requests to a worker (`test_restore_service.py`)",

@@ -208,7 +208,15 @@ fn live_audit_episode(rng: &mut StdRng) -> Vec<Step> {
         Step::Write(rng.random()),
         Step::Flush,
         Step::Days(9),
-        pick(rng, [Step::LiveAuditJob, Step::LiveAuditOfHiddenCommit]),
+        pick(
+            rng,
+            [
+                Step::LiveAuditJob,
+                Step::LiveAuditOfHiddenCommit,
+                Step::RotationJob,
+                Step::RotationOfHiddenCommit,
+            ],
+        ),
     ]
 }
 

@@ -10,9 +10,12 @@ use pitr_archive::sorted::SortedReport;
 use pitr_encryption::Keys;
 use pitr_failure::Failure;
 use pitr_format::Ts;
+use pitr_format::finding::Finding;
 use pitr_foundation::cluster::Cluster;
 use pitr_foundation::ranges::{self, RawRange};
-use pitr_jobs::{Audit, Completeness, Host, Job, Load, Snapshots, SourceCluster, Workspace};
+use pitr_jobs::{
+    Answer, Audit, Completeness, Host, Job, Load, Part, Snapshots, SourceCluster, Workspace,
+};
 use pitr_operations::snapshot::backup::SnapshotReport;
 use pitr_operations::snapshot::due;
 use pitr_operations::snapshot::request::SnapshotDue;
@@ -23,7 +26,7 @@ use pitr_timeline::recovery_window::ArchiveFacts;
 use pitr_timeline::{Timeline, catalog};
 use tokio::task::{LocalSet, spawn_local};
 
-use crate::oracle::Quality;
+use crate::oracle::{Bypass, Quality};
 use crate::process::Process;
 use crate::world::{CLUSTER_ID, DAY_MS};
 use crate::{Invariant, Violation, World};
@@ -137,7 +140,8 @@ impl World {
         Ok(())
     }
 
-    /// In a sequence, every change that bypasses the log is recorded when it occurs. So the audit must find nothing new.
+    /// In a sequence, every change that bypasses the log is recorded when it occurs. So the audit must find nothing new, but it
+    /// may date a lost transaction that a comparison with the cluster has found.
     pub(crate) async fn run_audit_job(&mut self) -> Result<(), Violation> {
         self.now_ms += 10 * 60_000;
         let findings = async || {
@@ -153,7 +157,7 @@ impl World {
             }
 
             let mut found = findings().await?;
-            found.retain(|finding| !known.contains(finding));
+            found.retain(|finding| !known.contains(finding) && !self.has_lost(finding));
             Ok::<_, Failure>(found)
         };
 
@@ -162,6 +166,15 @@ impl World {
             Ok(found) => Invariant::NoFalseAlarm.violated(format!("the audit finds {found:?}")),
             Err(failure) => self.check_failure(&failure),
         }
+    }
+
+    fn has_lost(&self, finding: &Finding) -> bool {
+        self.model.oracle.bypasses.iter().any(|(bypass, times)| {
+            matches!(bypass, Bypass::LostTransaction(_))
+                && finding.start == bypass.keys()[0]
+                && finding.from <= times.up_to
+                && times.after < finding.to
+        })
     }
 
     /// `status` reads no meta and lists no log file, so it depends on this job to hear of a loss.
@@ -223,6 +236,7 @@ impl SourceCluster for ModelHost {
     async fn requested_snapshot(&self, _: &SharedStorage) -> Result<Option<SnapshotDue>, Failure> {
         Ok(self.requested_after.map(|after| SnapshotDue {
             after: after.get(),
+            may_be_ddl: false,
             reason: String::new(),
             is_repeated: false,
         }))
@@ -275,6 +289,20 @@ impl Host for ModelHost {
             tables: Some(self.tables.clone()),
         };
         spawn_local(work(workspace)).await.unwrap()
+    }
+
+    /// Parts and answers take the form in which they pass through PD.
+    async fn complete(&self, _: &'static str, parts: Vec<Part>) -> Result<Vec<Answer>, Failure> {
+        let mut answers = Vec::new();
+        for part in parts {
+            let part: Part = serde_json::from_value(serde_json::to_value(part).unwrap()).unwrap();
+            answers.push(part.run(self, Load::Data).await?);
+        }
+        Ok(answers)
+    }
+
+    fn min_part_bytes(&self) -> u64 {
+        1
     }
 
     fn report_snapshots(&self, _: u64, _: Option<&Failure>) {}

@@ -84,6 +84,8 @@ pub enum Invariant {
     JobsConverge,
     /// The catalog has every loss that no object shows: lost history and a blind detector at once, and a hidden commit after the next snapshot.
     LossesAreRecorded,
+    /// A flipped bit is recorded within a week, and in a new log file within a day.
+    DamageIsFound,
     /// After retention, the archive and its copy have exactly the long-term states that the calendar, the policy and the names require.
     StatesFollowCalendar,
 }
@@ -129,6 +131,8 @@ pub enum Bug {
     DamagedClaimIsFatal,
     /// No snapshot is compared with the log.
     NoAudit,
+    /// No job reads the stored files back.
+    NoReadBack,
     /// A restart of `serve` drops the monthly states.
     RestartForgetsPolicy,
 }

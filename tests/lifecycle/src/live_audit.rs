@@ -1,4 +1,4 @@
-//! The audit reads the cluster if no snapshot has confirmed the log for long. A playground with the keys of the model is that cluster.
+//! The audit and the rotating check read the cluster if no snapshot has confirmed the log. A playground with the keys of the model is that cluster.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -6,17 +6,20 @@ use std::time::Duration;
 use pitr_cluster::tls::Security;
 use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
+use pitr_format::catalog::upkeep::Round;
 use pitr_format::claim::{self, Claim};
 use pitr_format::key_version::KeyVersion;
 use pitr_foundation::cluster::Cluster;
 use pitr_foundation::time;
-use pitr_jobs::Audit;
+use pitr_jobs::{Audit, ByNeed, Rotation, Routine};
 use pitr_playground::{Playground, PlaygroundConfig};
+use pitr_timeline::catalog;
 use tokio::task::spawn_blocking;
 
 use crate::copy::claim_of;
+use crate::jobs::ModelHost;
 use crate::oracle::{Bypass, Quality};
-use crate::steps::Sealing;
+use crate::steps::{Sealing, Step};
 use crate::world::{CLUSTER_ID, DAY_MS};
 use crate::{Invariant, Violation, World};
 
@@ -24,8 +27,13 @@ use crate::{Invariant, Violation, World};
 const LIVE_PERIOD_MS: u64 = 8 * DAY_MS;
 
 impl World {
-    /// The job must report a hidden commit, and nothing else: to a restore, and by failing, because the log remains unconfirmed.
-    pub(crate) async fn run_live_audit_job(&mut self, hides_commit: bool) -> Result<(), Violation> {
+    /// The job must report a hidden commit, and nothing else: to a restore, and the audit also by failing, because the log remains
+    /// unconfirmed.
+    pub(crate) async fn compare_with_cluster(&mut self, step: Step) -> Result<(), Violation> {
+        let hides_commit = matches!(
+            step,
+            Step::LiveAuditOfHiddenCommit | Step::RotationOfHiddenCommit
+        );
         if !self.is_live_audit_due() {
             return Ok(());
         }
@@ -52,7 +60,11 @@ impl World {
 
         let mut host = self.host();
         host.cluster = Some(self.load_cluster(&playground).await);
-        let ended = host.run_until_idle(Audit::new(Duration::ZERO, true)).await;
+        let ended = if matches!(step, Step::RotationJob | Step::RotationOfHiddenCommit) {
+            Box::pin(self.rotate_through_all_keys(&host)).await
+        } else {
+            host.run_until_idle(Audit::new(Duration::ZERO, true)).await
+        };
 
         // The clock of the playground has run in real time.
         self.now_ms = playground.timestamp().unwrap().physical_ms();
@@ -62,7 +74,7 @@ impl World {
             Err(failure) if !(hides_commit && self.may_be_unconfirmed(&failure)) => {
                 return self.check_failure(&failure);
             }
-            Ok(()) if hides_commit => {
+            Ok(()) if step == Step::LiveAuditOfHiddenCommit => {
                 return Invariant::LossesAreRecorded
                     .violated("the audit does not report the unconfirmed log".to_owned());
             }
@@ -75,6 +87,25 @@ impl World {
             self.model.oracle.bypasses.push((bypass, times));
         }
         self.probe(compared).await.map(drop)
+    }
+
+    /// Runs the rotating check as after an outage of a whole round.
+    async fn rotate_through_all_keys(&self, host: &ModelHost) -> Result<(), Failure> {
+        let round = Round {
+            began: self.checkpoint.earlier(5 * DAY_MS),
+            shares: 0,
+            next_key: Some(String::new()),
+        };
+        let archive = catalog::open(&self.shared()).await?;
+        catalog::record(&archive, |catalog| catalog.upkeep.round = round.clone()).await?;
+
+        let routine = Routine {
+            by_need: ByNeed::Always,
+            verify_interval: Duration::from_millis(DAY_MS),
+            is_verify_default: true,
+            ..Routine::default()
+        };
+        host.run(Rotation::new(routine)).await
     }
 
     /// Whether the audit reports an unconfirmed log, and the log is old enough for that.

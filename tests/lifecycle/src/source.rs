@@ -355,7 +355,7 @@ impl World {
                 last: vec![0xFF; 8].into(),
                 ..DifferingRange::of_key(b"", Comparison::OtherValue, None)
             };
-            difference::record(&source.open().await?, now, &[everywhere]).await
+            difference::record(&source.open().await?, now, &[everywhere], |_| true).await
         };
         match recording.await {
             Ok(true) => {

@@ -328,6 +328,10 @@ pub enum Step {
     LiveAuditJob,
     /// The same after a commit that the log has missed.
     LiveAuditOfHiddenCommit,
+    /// At the same occasion, the rotating check catches up with a whole round, and compares each share with the cluster.
+    RotationJob,
+    /// The same after a commit that the log has missed.
+    RotationOfHiddenCommit,
     /// The coordinator records that it cannot read the metrics of the store.
     BeginBlindness,
     /// It reads them again, after the store has restarted.

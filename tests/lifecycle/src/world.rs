@@ -240,7 +240,10 @@ impl World {
                 self.other.get_or_insert_with(World::other_task);
             }
             let (runtime, limit) = match step {
-                Step::LiveAuditJob | Step::LiveAuditOfHiddenCommit => real_time(),
+                Step::LiveAuditJob
+                | Step::LiveAuditOfHiddenCommit
+                | Step::RotationJob
+                | Step::RotationOfHiddenCommit => real_time(),
                 _ => self.runtime_for(uses_target),
             };
             let before = self.observe(*step);
@@ -363,6 +366,8 @@ impl World {
             | Step::AuditJob
             | Step::LiveAuditJob
             | Step::LiveAuditOfHiddenCommit
+            | Step::RotationJob
+            | Step::RotationOfHiddenCommit
             | Step::BeginBlindness
             | Step::EndBlindness
             | Step::WithdrawBlindness
@@ -437,9 +442,11 @@ impl World {
             Step::ResumeSnapshot => Box::pin(self.resume_snapshot()).await,
             Step::SnapshotJob => return Box::pin(self.run_snapshot_job()).await,
             Step::AuditJob => return Box::pin(self.run_audit_job()).await,
-            Step::LiveAuditJob | Step::LiveAuditOfHiddenCommit => {
-                let hides_commit = step == Step::LiveAuditOfHiddenCommit;
-                return Box::pin(self.run_live_audit_job(hides_commit)).await;
+            Step::LiveAuditJob
+            | Step::LiveAuditOfHiddenCommit
+            | Step::RotationJob
+            | Step::RotationOfHiddenCommit => {
+                return Box::pin(self.compare_with_cluster(step)).await;
             }
             Step::BeginBlindness => return Box::pin(self.begin_blindness()).await,
             Step::EndBlindness | Step::WithdrawBlindness => {

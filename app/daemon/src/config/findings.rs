@@ -10,6 +10,7 @@ use rustix::fs::statvfs;
 
 use super::effective::{self, Source as Origin};
 use super::{ByteSize, Config, KEYS};
+use super::{Interval, Span};
 
 /// Keys that only the sidecar of a store uses.
 const SIDECAR_KEYS: &[&str] = &[
@@ -28,6 +29,7 @@ const COORDINATOR_KEYS: &[&str] = &[
     "copy.url",
     "snapshot-interval",
     "snapshot-schedule",
+    "snapshot-rate-limit",
     "snapshot-from-archive-after",
     "verify-restore-interval",
     "pause-lag-limit",
@@ -176,7 +178,7 @@ fn without_effect(config: &Config) -> Vec<String> {
     if config.storage.url.is_none() && config.encryption.has_keys() {
         found.push("`[encryption]` encrypts nothing, because `storage.url` is not set: `log start` decides whether its task is encrypted".to_owned());
     }
-    let makes_snapshots = !config.snapshot_interval.get().is_zero()
+    let makes_snapshots = config.snapshot_interval != Interval::Fixed(Span::from_secs(0))
         || config.snapshot_schedule.is_some()
         || config.snapshot_from_archive_after.is_some();
     if config.coordinator && config.retention.is_some() && !makes_snapshots {

@@ -25,6 +25,7 @@ use pitr_cluster::net::pd_address;
 use pitr_cluster::tasks::Task;
 use pitr_foundation::Source;
 use pitr_foundation::time::Schedule;
+use pitr_jobs::{ByNeed, Routine};
 use pitr_operations::preflight::Exception;
 use pitr_operations::retention::period::MIN_PERIOD;
 use pitr_storage::Location;
@@ -41,9 +42,9 @@ pub use pitr_foundation::StorageUrl;
 pub use restore::RestoreConfig;
 pub use schema::schema;
 pub use security::SecurityConfig;
-pub use units::{ByteSize, Percent, Span};
+pub use units::{ByteSize, Interval, Percent, Span};
 
-/// Unless `snapshot-interval` is set, a protected archive gets this many snapshots in a retention period.
+/// Unless `snapshot-interval` is set, a protected archive gets at most this many snapshots in a retention period.
 const SNAPSHOTS_PER_RETENTION: u64 = 7;
 const DAY_SECS: u64 = 24 * 3600;
 /// The longest `snapshot-interval` that a protected archive gets by default.
@@ -141,10 +142,20 @@ pub struct Config {
     /// How often the coordinator renews its claim on each archive, which keeps a copy of the cluster from writing there. A renewal permits
     /// writes for twice this time. If all processes fail at once, their successor waits four times this time.
     pub claim_renewal: Span,
-    /// Maximum age of the newest snapshot of each task; the coordinator then takes a new one. Recent snapshots make restores faster. 0s:
-    /// only to replace a snapshot that can no longer be used. For the task in `storage.url`, the default without `snapshot-schedule` is a
-    /// seventh of `retention`, at most 7 days.
-    pub snapshot_interval: Span,
+    /// Maximum age of the newest snapshot of each task; the coordinator then takes a new one. 0s: only to replace a snapshot that can no
+    /// longer be used. `auto`: when the log has reached a fifth of the data, but at most seven times in `retention`, and at least once in
+    /// `retention` or in 7 days. For the task in `storage.url`, the default without `snapshot-schedule` is `auto`; if BR or a version up to
+    /// 0.3.0 began the archive, it is a seventh of `retention`, at most 7 days.
+    pub snapshot_interval: Interval,
+    /// Bytes a second that each store may write for a snapshot that `serve` takes, for example `64MiB`. Default: no limit. `check` warns
+    /// if a snapshot would outlast the GC history.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub snapshot_rate_limit: Option<ByteSize>,
+    /// CPU time that this process offers to the summaries, audits and checks of all tasks, wherever their jobs run: `400%` is four
+    /// processors, and each beyond the first needs 128MiB of `memory-budget`. Default: `25%` for a sidecar, otherwise `100%`. The process
+    /// that runs a job always uses one. With this setting and `coordinator = false`, a process without a store does nothing else.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub job_cpu_limit: Option<Percent>,
     /// When the coordinator takes a snapshot of each task: a cron expression and an optional time zone (default UTC), for example
     /// `0 3 * * * Europe/Berlin`. Missed times result in one snapshot. If `snapshot-interval` is set too, whichever is due first applies.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -153,9 +164,9 @@ pub struct Config {
     /// reaches this share of its size, for example `50%`. The cluster is not read. It uses one processor, and space in `temp-path`.
     #[serde(alias = "base-make-after", skip_serializing_if = "Option::is_none")]
     pub snapshot_from_archive_after: Option<Percent>,
-    /// How often the coordinator test-restores a random point in time of each task, like `verify restore`; 0s: never. For the task in
-    /// `storage.url`, the default is 1 day, and its archive is also checked for gaps twice a day. It reads one snapshot and the log after
-    /// it, and uses one processor and the space of a few regions in `temp-path`.
+    /// How often the coordinator test-restores a random point in time of each task, like `verify restore`; 0s turns all periodic checks
+    /// off. For the task in `storage.url`, the default is 1 day, and its archive is also checked for gaps twice a day. It uses one
+    /// processor, and the space of a few regions in `temp-path`. If snapshots are `auto`, the default is a sixth of the keys each day instead.
     pub verify_restore_interval: Span,
     /// The alert `TikvPitrRestoreSlow` fires if a restore to the present would take longer; 0s: never. The estimate uses the speed of the
     /// last `verify restore`, so it needs `verify-restore-interval` or runs of that command.
@@ -221,7 +232,9 @@ impl Default for Config {
             lock_standstill: Span::from_secs(180),
             unlogged_check_interval: Span::from_secs(15),
             claim_renewal: Span::from_secs(30),
-            snapshot_interval: Span::from_secs(0),
+            snapshot_interval: Interval::Fixed(Span::from_secs(0)),
+            snapshot_rate_limit: None,
+            job_cpu_limit: None,
             snapshot_schedule: None,
             snapshot_from_archive_after: None,
             verify_restore_interval: Span::from_secs(0),
@@ -470,9 +483,79 @@ impl Config {
         self.keep_policy() != PolicyChange::default()
     }
 
-    /// `snapshot-interval` for a task.
+    /// `snapshot-interval` for a task, or its minimum if snapshots follow the need.
     pub fn snapshot_interval_of(&self, task: &Task) -> Duration {
-        self.interval_of(task, self.snapshot_interval, self.derived.snapshots)
+        match self.snapshot_interval {
+            Interval::Fixed(interval) => self.interval_of(task, interval, self.derived.snapshots),
+            Interval::Auto if self.protects(task) => self.default_snapshot_interval().get(),
+            Interval::Auto => Duration::from_secs(DAY_SECS),
+        }
+    }
+
+    /// `snapshot-interval`, if it was set to something that takes snapshots.
+    pub fn given_snapshot_interval(&self) -> Option<Interval> {
+        let is_off = self.snapshot_interval == Interval::Fixed(Span::from_secs(0));
+        (!self.derived.snapshots && !is_off).then_some(self.snapshot_interval)
+    }
+
+    /// Returns this configuration with the `snapshot-interval` of another process.
+    #[must_use]
+    pub fn with_snapshot_interval(&self, interval: Option<Interval>) -> Self {
+        let mut config = self.clone();
+        if let Some(interval) = interval {
+            config.snapshot_interval = interval;
+            config.derived.snapshots = false;
+        }
+        config
+    }
+
+    fn default_snapshot_interval(&self) -> Span {
+        let period = self
+            .retention
+            .map_or(u64::MAX, |period| period.get().as_secs());
+        Span::from_secs((period / SNAPSHOTS_PER_RETENTION).min(MAX_DEFAULT_SNAPSHOT_INTERVAL_SECS))
+    }
+
+    /// The settings that concern several jobs of a task. `retention` is the period that applies to it.
+    pub fn routine_of(&self, task: &Task, retention: Option<Duration>) -> Routine {
+        let by_need = match self.snapshot_interval {
+            Interval::Auto => ByNeed::Always,
+            Interval::Fixed(_) if self.derived.snapshots && self.protects(task) => {
+                ByNeed::InNewArchives
+            }
+            Interval::Fixed(_) => ByNeed::Never,
+        };
+        Routine {
+            by_need,
+            snapshot_interval: self.snapshot_interval_of(task),
+            retention,
+            verify_interval: self.verify_restore_interval_of(task),
+            is_verify_default: self.derived.verifications,
+            // A zero `verify-restore-interval` turns off all checks of the archive in `storage.url`.
+            audits: !self.protects(task) || !self.verify_restore_interval.get().is_zero(),
+        }
+    }
+
+    /// `snapshot-rate-limit`; zero is no limit.
+    pub fn snapshot_rate(&self) -> Option<u64> {
+        self.snapshot_rate_limit
+            .map(ByteSize::get)
+            .filter(|rate| *rate > 0)
+    }
+
+    /// `job-cpu-limit`, in percent of a processor.
+    pub fn job_cpu_percent(&self) -> u32 {
+        let has_store = self.store_id.is_some() || self.store_address.is_some();
+        self.job_cpu_limit
+            .map_or(if has_store { 25 } else { 100 }, Percent::get)
+    }
+
+    /// Whether the process only works for the jobs of others.
+    pub fn only_helps(&self) -> bool {
+        !self.coordinator
+            && self.job_cpu_limit.is_some()
+            && self.store_id.is_none()
+            && self.store_address.is_none()
     }
 
     /// `verify-restore-interval` for a task.
@@ -480,7 +563,7 @@ impl Config {
         self.interval_of(
             task,
             self.verify_restore_interval,
-            self.derived.verifications,
+            self.derived.verifications && self.snapshot_interval != Interval::Auto,
         )
     }
 
@@ -536,6 +619,11 @@ impl Config {
         {
             self.log_sorting.volumes = self.log_sorting.enable;
         }
+        // Rare snapshots rely on the checks in between.
+        if self.snapshot_interval == Interval::Auto && !is_given("verify-restore-interval") {
+            self.derived.verifications = true;
+            self.verify_restore_interval = Span::from_secs(DAY_SECS);
+        }
         let Some(url) = &self.storage.url else {
             return;
         };
@@ -550,12 +638,7 @@ impl Config {
             verifications: !is_given("verify-restore-interval"),
         };
         if self.derived.snapshots {
-            let period = self
-                .retention
-                .map_or(u64::MAX, |period| period.get().as_secs());
-            let interval = period / SNAPSHOTS_PER_RETENTION;
-            self.snapshot_interval =
-                Span::from_secs(interval.min(MAX_DEFAULT_SNAPSHOT_INTERVAL_SECS));
+            self.snapshot_interval = Interval::Fixed(self.default_snapshot_interval());
         }
         if self.derived.verifications {
             self.verify_restore_interval = Span::from_secs(DAY_SECS);
@@ -638,13 +721,14 @@ impl Config {
                 return refuse("store-id", "0", "store ids begin with 1");
             }
             (Source::Cdc, Some(_), None) | (Source::Cdc, None, Some(_)) => {}
-            (Source::Builtin | Source::Embedded, None, None) if self.coordinator => {}
+            (Source::Builtin | Source::Embedded, None, None)
+                if self.coordinator || self.only_helps() => {}
             // The store is that of the restore worker.
             (Source::Builtin | Source::Embedded, Some(_), None)
             | (Source::Builtin | Source::Embedded, None, Some(_))
                 if self.restore.addr.is_some() => {}
             (Source::Builtin | Source::Embedded, None, None) => {
-                let rule = "without a store to tail there is nothing else to do";
+                let rule = "without a store to tail there is nothing else to do; to work for the jobs of other processes, set `job-cpu-limit`";
                 return refuse("coordinator", "false", rule);
             }
             (Source::Builtin, ..) => {
@@ -685,6 +769,14 @@ impl Config {
         self.security.check()?;
         at_least("memory-budget", self.memory_budget, ByteSize::mib(32))?;
 
+        let for_jobs = ByteSize::mib(128 * u64::from(self.job_cpu_percent().div_ceil(100) - 1));
+        if self.memory_budget < for_jobs {
+            return refuse(
+                "memory-budget",
+                self.memory_budget,
+                &format!("at least {for_jobs} for this `job-cpu-limit`"),
+            );
+        }
         let log = &self.log_backup;
         let interval = log.max_flush_interval;
         let size = log.file_size_limit;
@@ -752,7 +844,7 @@ mod tests {
         assert_eq!((config.source, config.retention), (Source::Builtin, None));
         assert_eq!(
             (config.snapshot_interval, config.verify_restore_interval),
-            (days(7), days(1))
+            (Interval::Fixed(days(7)), days(1))
         );
         for (lines, interval) in [
             ("retention = \"7d\"", 1),
@@ -762,14 +854,14 @@ mod tests {
         ] {
             assert_eq!(
                 protecting(lines).unwrap().snapshot_interval,
-                days(interval),
+                Interval::Fixed(days(interval)),
                 "{lines}"
             );
         }
         let released = Config::parse(SMALLEST).unwrap();
         assert_eq!(
             (released.snapshot_interval, released.verify_restore_interval),
-            (days(0), days(0))
+            (Interval::Fixed(days(0)), days(0))
         );
     }
 
@@ -811,18 +903,65 @@ mod tests {
         }
     }
 
+    fn task_at(url: &str) -> Task {
+        Task {
+            name: "t".to_owned(),
+            info: pitr_proto::backup::StreamBackupTaskInfo {
+                storage: pitr_storage::backend_of_url(url).ok(),
+                ..Default::default()
+            },
+            ranges: Vec::new(),
+            paused: false,
+        }
+    }
+
+    #[test]
+    fn only_the_default_and_auto_let_snapshots_follow_the_need() {
+        let (own, other) = (task_at("s3://bucket/prod"), task_at("s3://bucket/prod2"));
+        for (lines, of_own, of_other) in [
+            ("", ByNeed::InNewArchives, ByNeed::Never),
+            (
+                "snapshot-interval = \"auto\"",
+                ByNeed::Always,
+                ByNeed::Always,
+            ),
+            ("snapshot-interval = \"1d\"", ByNeed::Never, ByNeed::Never),
+            ("snapshot-interval = \"0s\"", ByNeed::Never, ByNeed::Never),
+            (
+                "snapshot-schedule = \"0 3 * * *\"",
+                ByNeed::Never,
+                ByNeed::Never,
+            ),
+        ] {
+            let config = protecting(lines).unwrap();
+            let found = [&own, &other].map(|task| config.routine_of(task, None).by_need);
+            assert_eq!(found, [of_own, of_other], "{lines}");
+        }
+    }
+
+    #[test]
+    fn a_process_offers_only_the_processors_that_its_memory_allows() {
+        assert_eq!(Config::parse(SMALLEST).unwrap().job_cpu_percent(), 25);
+        let helper = |lines| {
+            Config::parse(&format!(
+                "pd-endpoints = [\"pd\"]\ncoordinator = false\n{lines}"
+            ))
+        };
+        assert!(helper("job-cpu-limit = \"500%\"").unwrap().only_helps());
+        for (lines, rule) in [
+            ("", "set `job-cpu-limit`"),
+            ("job-cpu-limit = \"0%\"", "job-cpu-limit"),
+            ("job-cpu-limit = \"600%\"", "at least 640MiB"),
+        ] {
+            let error = helper(lines).unwrap_err().to_string();
+            assert!(error.contains(rule), "{error}");
+        }
+    }
+
     #[test]
     fn derived_intervals_do_not_apply_to_other_tasks() {
         let intervals = |lines: &str, url: &str| {
-            let task = Task {
-                name: "t".to_owned(),
-                info: pitr_proto::backup::StreamBackupTaskInfo {
-                    storage: pitr_storage::backend_of_url(url).ok(),
-                    ..Default::default()
-                },
-                ranges: Vec::new(),
-                paused: false,
-            };
+            let task = task_at(url);
             let config = protecting(lines).unwrap();
             [
                 config.snapshot_interval_of(&task),
@@ -960,6 +1099,8 @@ mod tests {
         config.keep_timezone = Some("UTC".to_owned());
         config.copy.url = Some("local:///copy".to_owned().into());
         config.copy.retention = config.retention;
+        config.snapshot_rate_limit = Some(ByteSize::mib(1));
+        config.job_cpu_limit = Some(Percent::new(100));
         config.copy.rate_limit = Some("1MiB".parse().unwrap());
         config.encryption = EncryptionConfig {
             master_keys: vec!["local:///key".to_owned().into()],

@@ -228,6 +228,48 @@ impl From<Span> for String {
     }
 }
 
+/// A length of time, or `auto`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
+pub enum Interval {
+    /// The program chooses.
+    Auto,
+    /// This length.
+    Fixed(Span),
+}
+
+impl JsonSchema for Interval {
+    fn schema_name() -> Cow<'static, str> {
+        "Interval".into()
+    }
+
+    fn json_schema(_: &mut SchemaGenerator) -> Schema {
+        json_schema!({ "type": "string", "pattern": r"^\s*(auto|0|([0-9][0-9\s]*[A-Za-zµ]+\s*)+)$" })
+    }
+}
+
+impl TryFrom<String> for Interval {
+    type Error = String;
+
+    fn try_from(text: String) -> Result<Self, String> {
+        if text.trim().eq_ignore_ascii_case("auto") {
+            return Ok(Interval::Auto);
+        }
+        Span::try_from(text)
+            .map(Interval::Fixed)
+            .map_err(|error| format!("{error}, or `auto`"))
+    }
+}
+
+impl From<Interval> for String {
+    fn from(interval: Interval) -> String {
+        match interval {
+            Interval::Auto => "auto".to_owned(),
+            Interval::Fixed(span) => span.to_string(),
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

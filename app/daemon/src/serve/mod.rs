@@ -19,6 +19,7 @@ mod capture;
 mod coordination;
 mod foreign_imports;
 mod jobs;
+mod key_cache;
 mod own_thread;
 mod protection;
 mod reporting;
@@ -155,6 +156,7 @@ async fn run_service(
     let jobs = JobRunner::new(config, &cluster, &reports, env.budget.clone());
     let coordination =
         Coordination::start(config, &cluster, &daemon, claims, jobs.clone(), &reports);
+    let help = jobs.start_help();
     let _check = startup_check::start(config, security, &cluster);
     let _windows = RecoveryWindows::watch(&cluster, open_storage.clone(), &reports);
     let _cluster_watch = cluster_watch::start(config, &cluster, &reports);
@@ -196,6 +198,6 @@ async fn run_service(
     };
     let ended = supervisor::run(context, stopped(&mut stop)).await;
     // Without PD each of them waits until its time is over.
-    tokio::join!(coordination.leave(), seat.leave());
+    tokio::join!(coordination.leave(), seat.leave(), help.leave());
     Ok(ended?)
 }

@@ -55,6 +55,7 @@ pub async fn request_snapshot(
     let pending = request::snapshot_due(cluster, archive, &uri).await?;
     let due = SnapshotDue {
         after: now.get(),
+        may_be_ddl: false,
         reason: "sidecars of an older version did not log keys that begin with `r`".to_owned(),
         // Otherwise a rolling upgrade would take one snapshot for each store.
         is_repeated: pending.is_none_or(|due| due.is_repeated)

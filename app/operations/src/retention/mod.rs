@@ -43,6 +43,8 @@ use self::full_storage::Room;
 use self::long_term::LongTermPlan;
 use self::promises::Promises;
 
+pub use rehearsal::require_intact;
+
 /// What stays.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Keep {
@@ -283,12 +285,39 @@ impl Retention {
     /// of each flush. After an interruption the same command continues. An object that cannot be deleted is an error, which is returned
     /// after the others are gone.
     pub async fn carry_out(self, gone: impl Fn()) -> Result<RetentionReport, Failure> {
+        let prepared = Box::pin(self.prepare()).await?;
+        Box::pin(prepared.finish(false, gone)).await
+    }
+
+    /// The first half of [`Retention::carry_out`], which creates the long-term states.
+    async fn prepare(self) -> Result<Self, Failure> {
         // Before the rehearsal, which may take hours.
         require_deletions(self.timeline.storage()).await?;
-        let plan = Box::pin(self.examine_states()).await?;
-        let (uri, pinned_until) = (plan.report.archive.clone(), plan.choice.pinned_until);
-        let long_term = Box::pin(plan.create_states()).await?;
-        let mut rehearsed = match plan.rehearse().await {
+        let mut plan = Box::pin(self.examine_states()).await?;
+        plan.report.long_term = Box::pin(plan.create_states()).await?;
+        Ok(plan)
+    }
+
+    /// Returns the snapshot that is about to be the only copy of older data.
+    fn relied_on(&self) -> Option<&(Ts, String)> {
+        let removes_older = self.report.log_begins.is_some()
+            || self
+                .report
+                .snapshots_removed
+                .iter()
+                .any(|at| at.tso < self.unfinished_until.get());
+        self.first_snapshot.as_ref().filter(|_| removes_older)
+    }
+
+    /// The second half. `is_checked`: all files of [that snapshot](Retention::relied_on) have just been found intact.
+    async fn finish(
+        mut self,
+        is_checked: bool,
+        gone: impl Fn(),
+    ) -> Result<RetentionReport, Failure> {
+        let (uri, pinned_until) = (self.report.archive.clone(), self.choice.pinned_until);
+        let long_term = self.report.long_term.take();
+        let mut rehearsed = match self.rehearse(is_checked).await {
             Err(gone) if gone.code == Code::NoBackupMeta => return Err(truncated_meanwhile(&uri)),
             rehearsed => rehearsed?,
         };
@@ -318,16 +347,10 @@ impl Retention {
     }
 
     /// Before the lock is taken, which keeps `keep` and `base make` waiting.
-    async fn rehearse(self) -> Result<Self, Failure> {
+    async fn rehearse(self, is_checked: bool) -> Result<Self, Failure> {
         let temp_dir = self.temp_dir();
-        let removes_older = self.report.log_begins.is_some()
-            || self
-                .report
-                .snapshots_removed
-                .iter()
-                .any(|at| at.tso < self.unfinished_until.get());
-        if let Some(first) = self.first_snapshot.as_ref().filter(|_| removes_older) {
-            rehearsal::check_first_snapshot(&self.timeline, first, &temp_dir).await?;
+        if let Some((_, folder)) = self.relied_on().filter(|_| !is_checked) {
+            rehearsal::check_first_snapshot(&self.timeline, folder, &temp_dir).await?;
         }
         let choice = rehearsal::keep_irreplaceable(
             &self.timeline,
@@ -758,35 +781,21 @@ mod tests {
     /// Advances the log, applies the shortest retention period, and returns whether the first snapshot remains.
     async fn retains_first_snapshot(storage: &SharedStorage, checkpoint: Ts) -> bool {
         fixture::set_checkpoint(storage, checkpoint).await;
-        let deleting = period::delete_expired(open(storage).await, period::MIN_PERIOD, None, None);
-        Box::pin(deleting).await.unwrap();
+        let expiry = period::Expiry {
+            period: period::MIN_PERIOD,
+            ..Default::default()
+        };
+        Box::pin(expiry.run(open(storage).await)).await.unwrap();
 
         let head = format!("{SNAPSHOTS_DIR}{}/{BACKUP_META}", at(1, 1));
         exists(storage, &head).await
     }
 
     #[tokio::test]
-    async fn retention_runs_during_a_live_audit_without_overtaking_it() {
-        let (storage, archive) = before_second_snapshot().await;
-
-        let retaining = Box::pin(retains_first_snapshot(&storage, at(3, 0)));
-        assert!(audit_pin::while_pinned(&archive, retaining).await);
-
-        assert!(!retains_first_snapshot(&storage, at(3, 0)).await);
-    }
-
-    #[tokio::test]
     async fn the_pin_of_a_killed_audit_expires_and_that_of_a_user_does_not() {
         let (storage, archive) = before_second_snapshot().await;
-        let (started, has_started) = tokio::sync::oneshot::channel();
-        let endless = async {
-            started.send(()).unwrap();
-            std::future::pending::<()>().await;
-        };
-        tokio::select! {
-            () = audit_pin::while_pinned(&archive, endless) => unreachable!(),
-            sent = has_started => sent.unwrap(),
-        }
+        let name = format!("serve-audit-{}", at(1, 5));
+        holds::keep_log(&archive, &name, at(1, 5)).await.unwrap();
         holds::keep_log(&archive, "serve-audit-1", at(2, 0))
             .await
             .unwrap();

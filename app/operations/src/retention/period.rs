@@ -1,6 +1,6 @@
 //! Unattended retention: for `serve`, and for the copy of an archive.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use pitr_failure::Failure;
 use pitr_format::Ts;
@@ -8,43 +8,140 @@ use pitr_foundation::time::{self, start_of_period};
 use pitr_timeline::{Timeline, base};
 
 use super::long_term::{self, StateAction};
-use super::{Keep, Retention, pinned};
-use crate::verification::audit_pin;
+use super::{Keep, Retention, RetentionReport, pinned};
+use crate::verification::{audit, audit_pin};
 
 /// The shortest period. `7m` is more likely a mistake for months or days than a wish.
 pub const MIN_PERIOD: Duration = Duration::from_secs(3600);
 
-/// Deletes what no point in time within `period` needs. Returns the snapshot before which nothing is left, if that is known: with that as
-/// `deleted_before`, the next call plans nothing until a newer snapshot is old enough. `known_checkpoint` is that of PD: the one in the
-/// archive has no checksum.
-pub async fn delete_expired(
-    timeline: Timeline,
-    period: Duration,
-    known_checkpoint: Option<Ts>,
-    deleted_before: Option<Ts>,
-) -> Result<Option<Ts>, Failure> {
-    let Some(checkpoint) = timeline.info().log_max else {
-        return Ok(None);
-    };
-    // The timeline still has the pin, so the next call deletes what it has retained.
-    audit_pin::release_older(timeline.archive(), audit_pin::LIFETIME).await;
+/// How long after its end a read of a snapshot replaces that of the truncation. The job runs at least hourly.
+const PROOF_LIFETIME: Duration = Duration::from_secs(2 * 3600);
 
-    let checkpoint = known_checkpoint.map_or(checkpoint, |known| known.min(checkpoint));
-    let start = start_of_period(checkpoint, time::local_now(), period);
-    let snapshots = base::list(timeline.storage()).await?;
-    let needed = snapshots.iter().map(|(at, _)| *at).rfind(|at| *at <= start);
-    if needed.is_none() && !timeline.archive().catalog().holds.is_empty() {
-        // The period may have been extended.
-        pinned::record(timeline.storage(), None).await;
-    }
-    if needed.is_none() || needed == deleted_before {
-        Box::pin(long_term::expire_without_cut(timeline.archive())).await?;
-        return Ok(needed);
-    }
-    let report = Retention::plan(timeline, Keep::Period(start))
-        .await?
-        .carry_out(|| ())
+/// One run of the retention period.
+#[derive(Clone, Debug, Default)]
+pub struct Expiry {
+    /// Every point in time within it is retained.
+    pub period: Duration,
+    /// The checkpoint in PD. The one in the archive has no checksum.
+    pub known_checkpoint: Option<Ts>,
+    /// The result of the last run. Nothing is planned until a newer snapshot is old enough.
+    pub deleted_before: Option<Ts>,
+    /// Retains two snapshots of the cluster, which share no file.
+    pub keeps_two: bool,
+    /// Retains the log that a pending audit reads.
+    pub awaits_audit: bool,
+    /// If the caller reads snapshots: the folders that it has found intact, and how long ago.
+    pub intact: Option<Vec<(String, Duration)>>,
+}
+
+/// The result of an [`Expiry`].
+#[derive(Debug, Default)]
+pub struct Expired {
+    /// The snapshot before which nothing is left, if that is known.
+    pub deleted_before: Option<Ts>,
+    /// The folder of a snapshot that the caller has to read before anything is deleted.
+    pub unread: Option<String>,
+    /// The snapshot whose pending audit reads that one anyway.
+    pub read_by_audit_of: Option<Ts>,
+}
+
+impl Expiry {
+    /// Deletes what no retained point in time needs.
+    pub async fn run(&self, timeline: Timeline) -> Result<Expired, Failure> {
+        let began = Instant::now();
+        let Some(checkpoint) = timeline.info().log_max else {
+            return Ok(Expired::default());
+        };
+        // The timeline still has the pin, so the next call deletes what it has retained.
+        audit_pin::release_older(timeline.archive(), audit_pin::LIFETIME).await;
+        let checkpoint = self
+            .known_checkpoint
+            .map_or(checkpoint, |known| known.min(checkpoint));
+        let mut start = start_of_period(checkpoint, time::local_now(), self.period);
+        let snapshots = base::list(timeline.storage()).await?;
+        let needed_for = |start| snapshots.iter().map(|(at, _)| *at).rfind(|at| *at <= start);
+
+        let mut next_audit = None;
+        if needed_for(start) != self.deleted_before && (self.keeps_two || self.awaits_audit) {
+            let (catalog, facts) = (
+                timeline.archive().catalog(),
+                timeline.inventory(None).await?.facts,
+            );
+            let can_audit = catalog.key_ring.is_none() || timeline.storage().keys().is_some();
+            next_audit =
+                audit::next_pair(catalog, &facts).filter(|_| self.awaits_audit && can_audit);
+            let of_cluster = facts
+                .snapshots
+                .iter()
+                .filter(|origin| self.keeps_two && origin.based_on == origin.at);
+            let retained = of_cluster.rev().take(2).map(|origin| origin.at);
+            start = retained
+                .chain(next_audit.map(|(previous, _)| previous))
+                .fold(start, Ts::min);
+        }
+
+        let needed = needed_for(start);
+        if needed.is_none() && !timeline.archive().catalog().holds.is_empty() {
+            // The period may have been extended.
+            pinned::record(timeline.storage(), None).await;
+        }
+        if needed.is_none() || needed == self.deleted_before {
+            Box::pin(long_term::expire_without_cut(timeline.archive())).await?;
+            return Ok(Expired {
+                deleted_before: needed,
+                ..Expired::default()
+            });
+        }
+
+        let plan = Box::pin(
+            Retention::plan(timeline, Keep::Period(start))
+                .await?
+                .prepare(),
+        )
         .await?;
+        log_states(
+            &plan.report,
+            StateAction::Create,
+            "a long-term state was created",
+        );
+        if let (Some(intact), Some((at, folder))) = (&self.intact, plan.relied_on())
+            && !intact
+                .iter()
+                .any(|(read, age)| read == folder && *age + began.elapsed() < PROOF_LIFETIME)
+        {
+            return Ok(Expired {
+                deleted_before: None,
+                unread: Some(folder.clone()),
+                read_by_audit_of: next_audit
+                    .filter(|(previous, _)| previous == at)
+                    .map(|(_, next)| next),
+            });
+        }
+        let report = Box::pin(plan.finish(self.intact.is_some(), || ())).await?;
+        log_result(&report);
+
+        // A pin may be released, or a damaged snapshot repaired.
+        let oldest = report.snapshots_kept.first().map(|at| at.ts());
+        Ok(Expired {
+            deleted_before: needed.filter(|_| oldest == needed && report.note.is_none()),
+            ..Expired::default()
+        })
+    }
+}
+
+fn log_states(report: &RetentionReport, action: StateAction, message: &str) {
+    let states = report.long_term.iter().flat_map(|plan| &plan.states);
+    for state in states.filter(|state| state.action == action) {
+        let (at, kept_by, notes) = (
+            &state.at.local,
+            state.kept_by.join(", "),
+            state.notes.join("; "),
+        );
+        tracing::info!(at, kept_by, notes, "{message}");
+    }
+}
+
+fn log_result(report: &RetentionReport) {
     if report.log_files > 0 || !report.snapshots_removed.is_empty() {
         tracing::info!(
             archive = report.archive,
@@ -54,21 +151,9 @@ pub async fn delete_expired(
             "data outside the retention period was deleted"
         );
     }
-    if let Some(plan) = &report.long_term {
-        for state in &plan.states {
-            let (at, kept_by) = (&state.at.local, state.kept_by.join(", "));
-            let notes = state.notes.join("; ");
-            match state.action {
-                StateAction::Create => {
-                    tracing::info!(at, kept_by, notes, "a long-term state was created");
-                }
-                StateAction::Delete => tracing::info!(at, "a long-term state has expired"),
-                StateAction::Retain => {}
-            }
-        }
-        for note in &plan.notes {
-            tracing::info!(archive = report.archive, "{note}");
-        }
+    log_states(report, StateAction::Delete, "a long-term state has expired");
+    for note in report.long_term.iter().flat_map(|plan| &plan.notes) {
+        tracing::info!(archive = report.archive, "{note}");
     }
     if let Some(reason) = &report.note {
         tracing::info!(
@@ -77,9 +162,6 @@ pub async fn delete_expired(
             "data outside the retention period is retained"
         );
     }
-    // A pin may be released, or a damaged snapshot repaired.
-    let oldest = report.snapshots_kept.first().map(|at| at.ts());
-    Ok(needed.filter(|_| oldest == needed && report.note.is_none()))
 }
 
 #[cfg(test)]

@@ -2,7 +2,6 @@
 
 use std::path::Path;
 
-use pitr_archive::snapshots::Snapshot;
 use pitr_failure::{Code, Exit, Failure, advice, command};
 use pitr_format::Ts;
 use pitr_format::digest::ScanDigest;
@@ -10,28 +9,27 @@ use pitr_foundation::time;
 use pitr_timeline::{Begin, KeySelection, Policy, Timeline, When};
 
 use super::choice::Choice;
+use crate::verification::read_back::{Found, SnapshotPart};
 use crate::verification::replayed_state;
-use crate::verification::snapshots::SnapshotReader;
 
 /// Fails unless every file of the snapshot in `folder` is intact: it is about to be the only copy of what is older.
 pub(super) async fn check_first_snapshot(
     timeline: &Timeline,
-    (at, folder): &(Ts, String),
+    folder: &str,
     temp_dir: &Path,
 ) -> Result<(), Failure> {
-    let mut reader = SnapshotReader::new(timeline.archive().env(), temp_dir);
-    reader.summarizes = false;
-    let snapshot = Snapshot::of_catalog(timeline.archive(), *at, folder);
-    reader.read(timeline, &snapshot).await?;
-    let Some(damage) = reader.record(timeline, time::local_now()).await?.pop() else {
+    let found = SnapshotPart::whole(folder).run(timeline, temp_dir).await?;
+    require_intact(found, &timeline.info().uri)
+}
+
+/// Fails if a check has found damage in the snapshot with which the archive at `uri` would begin.
+pub fn require_intact(found: Found, uri: &str) -> Result<(), Failure> {
+    let Some((object, defect)) = found else {
         return Ok(());
     };
-    let what = format!(
-        "the snapshot with which the archive would begin is damaged: {}",
-        damage.what
-    );
+    let what = format!("the snapshot with which the archive would begin is damaged: {defect}");
     Err(Failure::new(Code::ArchiveDamaged, what)
-        .at(format!("{} in {}", damage.object, timeline.info().uri))
+        .at(format!("{object} in {uri}"))
         .effect("nothing was removed")
         .action(advice![
             "run the command again: it retains the data that can replace this snapshot. ",

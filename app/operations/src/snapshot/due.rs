@@ -19,16 +19,19 @@ use pitr_proto::backup::{AzureBlobStorage, Gcs, Local, S3, StorageBackend};
 use pitr_storage::{Location, SharedStorage};
 use pitr_timeline::base::{self, Snapshot, SnapshotState};
 use pitr_timeline::completeness::has_unsupervised_period;
+use pitr_timeline::daily_work::GROWTH_PERCENT;
 use pitr_timeline::last_runs::{self, LastRun};
 use pitr_timeline::snapshot_head::Head;
+use pitr_timeline::tidb::index_builds;
 use pitr_timeline::{Timeline, lineage, snapshot_folders};
 use tokio::time::Instant;
 
 use super::backup::{self, Progress, Request, SnapshotReport, folders};
+use super::derived_snapshot::growth::{Growth, MIN_CHANGES};
 use super::request::REPEATED_SNAPSHOT_INTERVAL;
 
 /// A snapshot that could not be finished for so long is given up: it would hold GC for ever.
-const GIVE_UP: Duration = Duration::from_secs(24 * 60 * 60);
+pub(crate) const GIVE_UP: Duration = Duration::from_secs(24 * 60 * 60);
 /// Snapshots that follow each other sooner are never delayed.
 const MIN_ROUTINE_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -138,11 +141,57 @@ pub async fn is_needed(
         .map(|snapshot| time::lag(now, snapshot.at));
     let max_age = match (inventory.facts.needs_snapshot(), age) {
         (None, age) => age.unwrap_or(Duration::MAX),
+        (_, Some(age))
+            if index_builds::are_only_defect(&inventory.facts, timeline.archive().catalog()) =>
+        {
+            age
+        }
         // Unlogged changes may recur all the time.
         (Some(Grade::Inexact), Some(age)) => age.min(REPEATED_SNAPSHOT_INTERVAL),
         (Some(_), _) => return Ok(true),
     };
     Ok(newest.is_none_or(|newest| newest >= max_age))
+}
+
+/// Returns how old the newest snapshot may be if snapshots follow the need. That is between `min` and `max`, except after damage.
+pub async fn age_by_need(
+    timeline: &Timeline,
+    now: Ts,
+    [min, max]: [Duration; 2],
+) -> Result<Duration, Failure> {
+    let inventory = timeline.inventory(None).await?;
+    let intact: Vec<_> = inventory
+        .usable()
+        .filter(|it| it.derivation.is_none())
+        .map(|it| it.at)
+        .collect();
+    let newest = intact.last().copied().unwrap_or_default();
+    let mut damaged = inventory
+        .snapshots
+        .iter()
+        .filter(|it| it.damage().is_some());
+    if damaged.any(|it| it.at > newest || intact.len() < 2) {
+        return Ok(min.min(REPEATED_SNAPSHOT_INTERVAL));
+    }
+    if !(min..max).contains(&time::lag(now, newest)) {
+        return Ok(max);
+    }
+
+    let catalog = timeline.archive().catalog();
+    // Only the next audit shows whether the log keeps losing changes.
+    let has_differed = catalog.audit.differed > Some(catalog.audit.confirmed.get());
+    // A long-term state needs an exact time near the end of its period.
+    let needs_exact_time = catalog
+        .long_term
+        .as_ref()
+        .is_some_and(|states| states.counts != [0; 3])
+        && inventory.facts.needs_snapshot().is_some();
+    let is_needed = has_differed
+        || needs_exact_time
+        || Growth::read(timeline.storage())
+            .await?
+            .exceeds(GROWTH_PERCENT, MIN_CHANGES);
+    Ok(if is_needed { min } else { max })
 }
 
 /// Whether the log since the newest snapshot has lost a seal, or probably a meta. Every later restore would be unproven.

@@ -3,6 +3,7 @@
 pub mod backup;
 pub mod derived_snapshot;
 pub mod due;
+pub mod key_parts;
 pub mod request;
 pub mod snapshot_export;
 pub mod summarizer;

@@ -7,6 +7,7 @@
 use std::time::Duration;
 
 use pitr_cluster::etcd::{compare, op};
+use pitr_env::SystemClock;
 use pitr_failure::Failure;
 use pitr_format::Ts;
 use pitr_foundation::cluster::Cluster;
@@ -31,6 +32,9 @@ pub struct SnapshotDue {
     /// The same cause has led to a snapshot recently, so this one waits for [`REPEATED_SNAPSHOT_INTERVAL`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_repeated: bool,
+    /// Its only causes are ingests and schema changes, so it lapses if they are found to be index builds.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub may_be_ddl: bool,
 }
 
 /// Notes that an archive needs a snapshot that is taken after `after`.
@@ -44,6 +48,7 @@ pub async fn require_snapshot(
         after: after.get(),
         reason,
         is_repeated: false,
+        may_be_ddl: false,
     };
     require(cluster, uri, &due).await
 }
@@ -64,7 +69,11 @@ pub async fn snapshot_due(
         return Ok(None);
     };
     let newest = base::newest(archive).await?.map(Ts::get);
-    if newest.is_none_or(|newest| newest < due.after) {
+    let has_lapsed = due.may_be_ddl && {
+        let stored = pitr_archive::catalog::read(archive.as_ref(), &SystemClock::new()).await?;
+        stored.catalog.upkeep.index_builds_until.get() >= due.after
+    };
+    if !has_lapsed && newest.is_none_or(|newest| newest < due.after) {
         return Ok(Some(due));
     }
     // A later one may be due by now.

@@ -11,12 +11,14 @@ use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
 use pitr_format::catalog::Catalog;
 use pitr_restore_worker::base::Base;
-use pitr_restore_worker::restore::{summarize, unsummarized};
+use pitr_restore_worker::restore::{KnownFiles, summarize, unsummarized};
 use pitr_restore_worker::{RestoreError, RestoreOptions};
 use pitr_storage::SharedStorage;
 use pitr_timeline::meanwhile::Watch;
 use pitr_timeline::snapshot_folders::list_path;
 use pitr_timeline::{Timeline, summary};
+
+use super::key_parts::{self, KeyPart};
 
 /// What one process has done so far.
 #[derive(Clone, Debug, Default)]
@@ -33,7 +35,8 @@ pub struct Summarizer {
 /// A snapshot whose summary may be incomplete.
 #[derive(Debug)]
 pub struct Pending {
-    folder: String,
+    /// Its folder.
+    pub folder: String,
     state: State,
 }
 
@@ -82,6 +85,13 @@ impl Summarizer {
         Ok(retry)
     }
 
+    /// Returns whether the next [step](Summarizer::step) for a snapshot continues an earlier one.
+    pub fn has_begun(&self, pending: &Pending) -> bool {
+        self.position
+            .as_ref()
+            .is_some_and(|(folder, _)| *folder == pending.folder)
+    }
+
     /// Reads about `max_bytes` of the files that the summary of a snapshot lacks, and stores it. Damage is recorded in the catalog.
     pub async fn step(
         &mut self,
@@ -92,12 +102,9 @@ impl Summarizer {
     ) -> Result<(), Failure> {
         let position = self.position.take().filter(|(known, _)| *known == folder);
         let from = position.map(|(_, key)| key).unwrap_or_default();
-        let snapshot = Snapshot::of_catalog(timeline.archive(), Ts::ZERO, &folder);
-        let next = match timeline.open_snapshot(&snapshot).await {
-            Ok(snapshot) => extend(timeline, &snapshot, &from, max_bytes, temp_dir).await?,
-            // It was deleted meanwhile, or its list is damaged, which `status` reports.
-            Err(failure) if matches!(failure.code, Code::NoBackupMeta | Code::NotASnapshot) => None,
-            Err(failure) => return Err(failure),
+        let next = match open(timeline, &folder).await? {
+            Some(snapshot) => extend(timeline, &snapshot, &from, max_bytes, temp_dir).await?,
+            None => None,
         };
         self.failed.remove(&folder);
         if let Some(next) = next {
@@ -132,17 +139,7 @@ async fn extend(
     temp_dir: &Path,
 ) -> Result<Option<Bytes>, Failure> {
     let archive = timeline.archive();
-    // Restores avoid it, so the older snapshots matter more. A repair makes it pending again.
-    let is_damaged = |file| archive.catalog().is_damaged(&snapshot.path_of(file));
-    if snapshot.files.iter().any(is_damaged) {
-        return Ok(None);
-    }
-    let known = summary::load(snapshot, &snapshot.folder).await?;
-    if from.is_empty() && !unsummarized(&snapshot.files, &known).is_empty() {
-        for other in sharing_files(archive, &snapshot.folder) {
-            known.adopt(&summary::load(snapshot, &other).await?, &snapshot.files);
-        }
-    }
+    let known = load(archive, snapshot, from.is_empty()).await?;
     let mut groups = unsummarized(&snapshot.files, &known);
     groups.retain(|group| group[0].start_key >= from);
     let (options, watch) = (
@@ -161,6 +158,43 @@ async fn extend(
             break;
         }
     }
+    store(snapshot, &known, result == Ok(None)).await?;
+    result
+}
+
+/// Returns `None` for a snapshot that needs no summary.
+async fn open(timeline: &Timeline, folder: &str) -> Result<Option<Base>, Failure> {
+    let archive = timeline.archive();
+    let snapshot = match timeline
+        .open_snapshot(&Snapshot::of_catalog(archive, Ts::ZERO, folder))
+        .await
+    {
+        // It was deleted meanwhile, or its list is damaged, which `status` reports.
+        Err(failure) if matches!(failure.code, Code::NoBackupMeta | Code::NotASnapshot) => {
+            return Ok(None);
+        }
+        opened => opened?,
+    };
+    // Restores avoid it, so the older snapshots matter more. A repair makes it pending again.
+    let is_damaged = snapshot
+        .files
+        .iter()
+        .any(|file| archive.catalog().is_damaged(&snapshot.path_of(file)));
+    Ok((!is_damaged).then_some(snapshot))
+}
+
+/// `adopts`: whether to add what other snapshots know of the same files.
+async fn load(archive: &Archive, snapshot: &Base, adopts: bool) -> Result<KnownFiles, Failure> {
+    let known = summary::load(snapshot, &snapshot.folder).await?;
+    if adopts && !unsummarized(&snapshot.files, &known).is_empty() {
+        for other in sharing_files(archive, &snapshot.folder) {
+            known.adopt(&summary::load(snapshot, &other).await?, &snapshot.files);
+        }
+    }
+    Ok(known)
+}
+
+async fn store(snapshot: &Base, known: &KnownFiles, is_complete: bool) -> Result<(), Failure> {
     // Retention may have deleted the snapshot meanwhile.
     if known.has_more()
         && snapshot
@@ -169,12 +203,90 @@ async fn extend(
             .await?
             .is_some()
     {
-        summary::store(snapshot, &known).await?;
-        if result == Ok(None) {
+        summary::store(snapshot, known).await?;
+        if is_complete {
             tracing::info!(folder = snapshot.folder, "a snapshot was summarized");
         }
     }
-    result
+    Ok(())
+}
+
+/// Divides the files that the summary of a snapshot lacks, for [`read_part`].
+pub async fn missing_parts(
+    timeline: &Timeline,
+    folder: &str,
+    min_bytes: u64,
+) -> Result<Vec<KeyPart>, Failure> {
+    let Some(snapshot) = open(timeline, folder).await? else {
+        return Ok(Vec::new());
+    };
+    let known = load(timeline.archive(), &snapshot, true).await?;
+    Ok(key_parts::of_files(
+        &unsummarized(&snapshot.files, &known).concat(),
+        min_bytes,
+    ))
+}
+
+/// Returns the summary of a part in its stored form, in hex. It is empty if it is too large for PD; a [step](Summarizer::step) then
+/// reads those files.
+pub async fn read_part(
+    timeline: &Timeline,
+    folder: &str,
+    keys: &KeyPart,
+    temp_dir: &Path,
+) -> Result<String, Failure> {
+    const MAX_BYTES: usize = 64 << 10;
+
+    let (archive, found) = (timeline.archive(), summary::empty());
+    let watch = Watch::of(archive).await?;
+    let Some(mut snapshot) = open(timeline, folder).await? else {
+        return Ok(String::new());
+    };
+    snapshot.files.retain(|file| keys.has(file));
+    let options = RestoreOptions::rocks(temp_dir, archive.env().clone());
+    for group in unsummarized(&snapshot.files, &load(archive, &snapshot, true).await?) {
+        if let Err(error) = summarize(&snapshot, &group, &found, &options).await {
+            return Err(report(timeline, &watch, error).await);
+        }
+    }
+    let encoded = summary::encode(&snapshot, &found)?;
+    Ok(if encoded.len() <= MAX_BYTES {
+        hex::encode(encoded)
+    } else {
+        String::new()
+    })
+}
+
+/// Adds the results of [`read_part`] to the stored summary.
+pub async fn add_parts(
+    timeline: &Timeline,
+    folder: &str,
+    parts: &[(KeyPart, String)],
+) -> Result<(), Failure> {
+    let Some(snapshot) = open(timeline, folder).await? else {
+        return Ok(());
+    };
+    let known = load(timeline.archive(), &snapshot, true).await?;
+    for (keys, encoded) in parts {
+        if let Some(found) = hex::decode(encoded)
+            .ok()
+            .and_then(|bytes| summary::decode(&snapshot, &bytes))
+        {
+            let files: Vec<_> = snapshot
+                .files
+                .iter()
+                .filter(|file| keys.has(file))
+                .cloned()
+                .collect();
+            known.adopt(&found, &files);
+        }
+    }
+    store(
+        &snapshot,
+        &known,
+        unsummarized(&snapshot.files, &known).is_empty(),
+    )
+    .await
 }
 
 /// The other snapshots that have some of the same files.

@@ -24,6 +24,7 @@ use pitr_storage::{Location, SharedStorage, StorageErrorKind};
 use rustix::fs::{Access, access};
 use tokio::time::timeout;
 
+use super::capacity;
 use crate::log::lost_history;
 use crate::log::status::{self, TaskReport};
 use crate::preflight::report::{Report, Verdict};
@@ -39,7 +40,7 @@ use crate::volumes;
 const CLOCKS: u64 = 5;
 /// Hours after which a proof and days after which a snapshot are old.
 const OLD_PROOF: u64 = 24;
-const OLD_SNAPSHOT: u64 = 7;
+const OLD_SNAPSHOT: u64 = 8;
 /// Days before its end at which a certificate is to be replaced.
 const CERTIFICATE: i64 = 14;
 /// How long a storage is tried. One that hangs would take minutes.
@@ -59,6 +60,8 @@ pub struct Request {
     pub clouds: CloudAccess,
     /// The key with which `serve` would start a task.
     pub key: Option<ConfiguredKey>,
+    /// The `snapshot-rate-limit` of a configuration file.
+    pub snapshot_rate_limit: Option<u64>,
 }
 
 /// The encryption settings of a configuration file.
@@ -207,6 +210,13 @@ async fn of_cluster(
         report.mend("temporary files", Verdict::Warn, note, "");
     }
     let (registered, _) = cluster.tasks.list().await?;
+    Box::pin(capacity::check(
+        report,
+        cluster,
+        (&registered, &tasks.reports),
+        request.snapshot_rate_limit,
+    ))
+    .await?;
     let now = cluster.now().await?;
     for volume in volumes::without_log(cluster, &registered, now).await? {
         report.mend(

@@ -1,5 +1,6 @@
 //! Everything about a cluster on one page, from PD and from the running sidecars.
 
+mod capacity;
 pub mod check;
 pub mod cluster_findings;
 pub mod copies;

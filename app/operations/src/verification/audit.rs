@@ -3,22 +3,27 @@
 //! Chains and seals prove that the archive has what its writer received. Only the cluster can show that the writer received everything,
 //! and a snapshot is its independent account. Both states are read from the archive: by a digest, and if that differs, key by key.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 
+use futures::future::try_join_all;
 use pitr_archive::Archive;
 use pitr_archive::inventory::Inventory;
 use pitr_archive::verdict::{Cause, Facts, Gap, Origin};
 use pitr_failure::{Code, Exit, Failure};
 use pitr_format::Ts;
+use pitr_format::catalog::upkeep::Reading;
 use pitr_format::catalog::{Catalog, SnapshotEntry, UnloggedKind};
 use pitr_format::finding::{Finding, FindingKind};
 use pitr_foundation::plural::counted;
 use pitr_foundation::time;
+use pitr_timeline::base;
 use pitr_timeline::{Timeline, catalog, doubts, findings};
 
 use super::difference::explanations;
 use super::differing_keys::{Differences, DifferingKeys};
-use super::replayed_state::{compare_keys, has_same_digest};
+pub use super::replayed_state::{AuditPart, AuditedPart};
+use crate::snapshot::key_parts::{self, KeyPart};
 
 /// How far back the first audit begins. An older archive may have years of snapshots, and retention waits while they are compared.
 const FIRST_AUDIT_REACH_MS: u64 = 8 * 24 * 60 * 60 * 1000;
@@ -34,7 +39,7 @@ pub enum Outcome {
     NotCompared(String),
 }
 
-/// Returns the newest snapshot of the cluster that was complete by `settled`, unless [`run`] has examined it.
+/// Returns the newest snapshot of the cluster that was complete by `settled`, unless it was examined.
 pub fn newest_pending(catalog: &Catalog, settled: Ts) -> Option<Ts> {
     // A derived snapshot has not read the cluster.
     let is_complete = |entry: &&SnapshotEntry| {
@@ -44,14 +49,14 @@ pub fn newest_pending(catalog: &Catalog, settled: Ts) -> Option<Ts> {
     (newest.at > catalog.audit.examined).then_some(newest.at)
 }
 
-/// Audits the oldest snapshot that is pending, and records the result. Returns its time and the result; `None` if there is none yet.
+/// Plans the audit of the oldest snapshot that is pending; `None` if there is none yet.
 ///
 /// `settled`: the range deletes and ingests up to this time are recorded. A later snapshot waits, because one of them may explain it.
-pub async fn run(
+pub async fn plan_next(
     timeline: &Timeline,
     settled: Ts,
-    temp_dir: &Path,
-) -> Result<Option<(Ts, Outcome)>, Failure> {
+    min_part_bytes: u64,
+) -> Result<Option<Plan>, Failure> {
     let inventory = timeline.inventory(None).await?;
     let Some(snapshot) = next_snapshot(timeline, &inventory, settled) else {
         // Those that are left cannot be used.
@@ -64,36 +69,140 @@ pub async fn run(
         return Ok(None);
     }
 
-    let outcome = audit(timeline, &inventory.facts, snapshot, temp_dir, false).await?;
-    Ok(Some((snapshot.at, outcome)))
+    let mut parts = vec![KeyPart::default()];
+    if let Some(found) = inventory.usable().rfind(|found| found.at == snapshot.at) {
+        let list = base::read_list(timeline.storage(), found).await?;
+        parts = key_parts::of_files(&list.meta.files, min_part_bytes);
+    }
+    Ok(Some(Plan::new(timeline, &inventory.facts, snapshot, parts)))
 }
 
-/// Audits a snapshot of the cluster, and records the result.
+/// Audits a snapshot of the cluster in this process, for a truncation that waits for the result.
 pub(crate) async fn audit(
     timeline: &Timeline,
     facts: &Facts,
     snapshot: Origin,
     temp_dir: &Path,
-    is_for_truncation: bool,
 ) -> Result<Outcome, Failure> {
-    let outcome = match compare(timeline, facts, snapshot, temp_dir).await {
-        // The reader has recorded the loss, and no retry would get past it.
-        Err(failure) if matches!(failure.exit(), Exit::Gap | Exit::Damage) => {
-            Outcome::NotCompared(failure.one_line())
-        }
-        compared => compared?,
-    };
-    record(timeline, snapshot.at, Some(&outcome), is_for_truncation).await?;
+    let plan = Plan::new(timeline, facts, snapshot, vec![KeyPart::default()]);
+    let results = try_join_all(plan.parts.iter().map(|part| part.run(timeline, temp_dir))).await;
+    let outcome = plan.outcome(timeline, results).await?;
+    record(timeline, snapshot.at, Some(&outcome), true).await?;
     Ok(outcome)
+}
+
+/// The audit of one snapshot.
+pub struct Plan {
+    /// The snapshot.
+    pub snapshot: Origin,
+    /// Its predecessor, or the reason why the two cannot be compared.
+    previous: Result<Origin, String>,
+    /// The work, which any process can do.
+    pub parts: Vec<AuditPart>,
+}
+
+impl Plan {
+    fn new(timeline: &Timeline, facts: &Facts, snapshot: Origin, keys: Vec<KeyPart>) -> Self {
+        let previous = predecessor(timeline, facts, snapshot);
+        let part = |keys| {
+            let previous = previous.as_ref().ok()?;
+            Some(AuditPart {
+                previous: previous.is_snapshot.then_some(previous.at.get()),
+                snapshot: snapshot.at.get(),
+                keys,
+            })
+        };
+        Plan {
+            parts: keys.into_iter().filter_map(part).collect(),
+            snapshot,
+            previous,
+        }
+    }
+
+    /// Judges and records the results of all parts. `reading` is when they ran.
+    pub async fn finish(
+        &self,
+        timeline: &Timeline,
+        results: Result<Vec<AuditedPart>, Failure>,
+        reading: Reading,
+    ) -> Result<Outcome, Failure> {
+        let folders: BTreeSet<_> = results
+            .iter()
+            .flatten()
+            .filter_map(|part| part.folder.clone())
+            .collect();
+        let outcome = self.outcome(timeline, results).await?;
+        if let (Some(folder), 1) = (folders.first(), folders.len()) {
+            let note = |catalog: &mut Catalog| {
+                catalog.upkeep.snapshots.insert(folder.clone(), reading);
+            };
+            catalog::record(timeline.archive(), note).await?;
+        }
+        record(timeline, self.snapshot.at, Some(&outcome), false).await?;
+        Ok(outcome)
+    }
+
+    async fn outcome(
+        &self,
+        timeline: &Timeline,
+        results: Result<Vec<AuditedPart>, Failure>,
+    ) -> Result<Outcome, Failure> {
+        let (previous, results) = match (&self.previous, results) {
+            (Err(reason), _) => return Ok(Outcome::NotCompared(reason.clone())),
+            // The reader has recorded the loss, and no retry would get past it.
+            (_, Err(failure)) if matches!(failure.exit(), Exit::Gap | Exit::Damage) => {
+                return Ok(Outcome::NotCompared(failure.one_line()));
+            }
+            (Ok(previous), results) => (*previous, results?),
+        };
+        let mut differing = results.into_iter().filter_map(|part| part.differences);
+        let Some(mut differences) = differing.next() else {
+            return Ok(Outcome::Confirmed);
+        };
+        differing.for_each(|other| differences.extend(other));
+
+        // The comparison may have taken hours, in which a change can have been recorded or the log truncated.
+        let current = timeline.clone().reopen().await?;
+        let facts = current.inventory(Some(self.snapshot.at)).await?.facts;
+        Ok(judge(&differences, [previous, self.snapshot], facts))
+    }
+}
+
+fn predecessor(timeline: &Timeline, facts: &Facts, snapshot: Origin) -> Result<Origin, String> {
+    let mut previous = facts
+        .origins()
+        .rfind(|origin| origin.at < snapshot.at)
+        .ok_or("no snapshot precedes it")?;
+    // If the snapshot behind a derived one has expired, a difference would otherwise reach back to the oldest long-term state.
+    let confirmed = timeline.archive().catalog().audit.confirmed;
+    previous.based_on = previous.based_on.max(confirmed.min(previous.at));
+    let verdict = facts.judge_from(previous, snapshot.read_until);
+    let range_delete = verdict
+        .gaps()
+        .find(|gap| gap.cause.is_unlogged(UnloggedKind::RangeDelete));
+    range_delete.map_or(Ok(previous), |gap| Err(doubts::describe(gap)))
+}
+
+/// Returns the times of the origin that the next audit reads, and of its snapshot.
+pub fn next_pair(catalog: &Catalog, facts: &Facts) -> Option<(Ts, Ts)> {
+    let newest = newest_pending(catalog, Ts::MAX)?;
+    let is_pending = |next: &Origin| {
+        next.based_on == next.at && catalog.audit.examined < next.at && next.at <= newest
+    };
+    let (previous, next) = facts
+        .origins()
+        .zip(facts.origins().skip(1))
+        .find(|(_, next)| is_pending(next))?;
+    Some((previous.at, next.at))
 }
 
 /// Records that the cluster equals a restore to `at`, if audits have doubted its log. One that begins with a later snapshot of the
 /// cluster says nothing about the log before that.
-pub(super) async fn confirm_live(archive: &Archive, at: Ts, origin: Option<Origin>) {
+pub async fn confirm_live(archive: &Archive, at: Ts, based_on: Option<Ts>) {
     let audit = archive.catalog().audit;
     let change = |catalog: &mut Catalog| catalog.audit.confirmed = at.max(catalog.audit.confirmed);
     if audit.unconfirmed_since().is_some()
-        && origin.is_some_and(|origin| origin.based_on <= audit.examined && audit.examined < at)
+        && based_on.is_some_and(|based_on| based_on <= audit.examined && audit.examined < at)
         && let Err(failure) = catalog::record(archive, change).await
     {
         tracing::warn!(reason = failure.one_line(), "the log remains unconfirmed");
@@ -155,38 +264,6 @@ async fn record(
     }
 }
 
-async fn compare(
-    timeline: &Timeline,
-    facts: &Facts,
-    snapshot: Origin,
-    temp_dir: &Path,
-) -> Result<Outcome, Failure> {
-    let Some(mut previous) = facts.origins().rfind(|origin| origin.at < snapshot.at) else {
-        return Ok(Outcome::NotCompared("no snapshot precedes it".to_owned()));
-    };
-    // If the snapshot behind a derived one has expired, a difference would otherwise reach back to the oldest long-term state.
-    let confirmed = timeline.archive().catalog().audit.confirmed;
-    previous.based_on = previous.based_on.max(confirmed.min(previous.at));
-    let verdict = facts.judge_from(previous, snapshot.read_until);
-    let is_range_delete = |gap: &&Gap| gap.cause.is_unlogged(UnloggedKind::RangeDelete);
-    if let Some(gap) = verdict.gaps().find(is_range_delete) {
-        return Ok(Outcome::NotCompared(doubts::describe(gap)));
-    }
-
-    let origins = [previous, snapshot];
-    if Box::pin(has_same_digest(timeline, origins, temp_dir)).await? {
-        return Ok(Outcome::Confirmed);
-    }
-
-    let differences = Box::pin(compare_keys(timeline, origins, temp_dir)).await?;
-
-    // The comparison may have taken hours, in which a change can have been recorded or the log truncated.
-    let current =
-        Timeline::open(timeline.storage().clone(), timeline.archive().env().clone()).await?;
-    let facts = current.inventory(Some(snapshot.at)).await?.facts;
-    Ok(judge(&differences, origins, facts))
-}
-
 fn judge(differences: &Differences, origins: [Origin; 2], facts: Facts) -> Outcome {
     let [previous, snapshot] = origins;
     let is_ingest = |gap: &Gap| {
@@ -232,6 +309,8 @@ fn may_explain(gap: &Gap, finding: &Finding, snapshot: Origin) -> bool {
         Cause::Unlogged(change) if change.kind == UnloggedKind::SchemaChange => false,
         // The log lacked a commit before this change was made.
         Cause::Unlogged(_) => gap.after < finding.to || finding.to >= snapshot.at,
+        // A comparison with the running cluster cannot date the loss, which this finding does.
+        Cause::Diverged(_) => gap.up_to <= finding.to,
         _ => true,
     }
 }

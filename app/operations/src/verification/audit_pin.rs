@@ -1,6 +1,4 @@
-//! The pin with which the audit protects what its `verify live` reads. That may take days, in which retention keeps running.
-//!
-//! The pin is only a precaution: a comparison that loses its data fails, and is repeated. So failures here are logged, not returned.
+//! Releases the pins with which the audit of 0.3.0 protected its `verify live`. An upgrade may have interrupted one.
 
 use std::time::Duration;
 
@@ -9,32 +7,9 @@ use pitr_format::Ts;
 use pitr_format::catalog::{Catalog, HoldEntry};
 use pitr_foundation::time;
 use pitr_timeline::holds;
-use pitr_timeline::running::require_deletions;
 
 /// The time limit of the audit. An older pin was left by a process that no longer runs it.
 pub const LIFETIME: Duration = Duration::from_secs(8 * 24 * 3600);
-
-/// Pins the end of the log while `work` runs. If the future is dropped, the pin remains until [`release_older`] removes it.
-pub async fn while_pinned<T>(archive: &Archive, work: impl Future<Output = T>) -> T {
-    let Some(at) = archive.info.log_max else {
-        return work.await;
-    };
-
-    let name = name_of(at);
-    let pinning = async {
-        // Otherwise the pin could never be released.
-        require_deletions(archive.storage()).await?;
-        holds::keep_log(archive, &name, at).await
-    };
-    if let Err(failure) = Box::pin(pinning).await {
-        tracing::info!(reason = failure.one_line(), "the audit runs without a pin");
-        return work.await;
-    }
-
-    let result = work.await;
-    release(archive, &name).await;
-    result
-}
 
 /// Returns whether the archive has such a pin.
 pub fn exists(catalog: &Catalog) -> bool {

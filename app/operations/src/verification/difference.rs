@@ -4,25 +4,30 @@ use pitr_archive::verdict::{Cause, Facts, Gap, Origin};
 use pitr_failure::Failure;
 use pitr_format::Ts;
 use pitr_format::finding::{Finding, FindingKind};
-use pitr_foundation::cluster::Cluster;
 use pitr_timeline::last_runs::{self, Kind, Outcome};
+use pitr_timeline::tidb::index_builds;
 use pitr_timeline::{CheckedState, Purpose, Timeline, findings, lineage};
 
+use super::Live;
 use super::differing_keys::DifferingRange;
 use crate::snapshot::request::require_snapshot;
 
 const DETAIL: &str = "`verify live` found that the archive differs from the cluster";
 
-/// Reports that `state` differs from `cluster`. Returns false if a known change explains that, and fails if the archive has another
+/// Reports that `state` differs from the `live` cluster. Returns false if a known change explains that, and fails if the archive has another
 /// history than that cluster.
 pub(super) async fn report(
-    cluster: &Cluster,
+    live: Live<'_>,
     state: &CheckedState,
     differing: &[DifferingRange],
 ) -> Result<bool, Failure> {
+    let cluster = live.cluster();
     lineage::check_cluster(cluster, &state.storage).await?;
     let now = cluster.now().await?;
-    let recorded = record(state, now, differing).await;
+    // The indexes account for the ingests, and their entries were ignored.
+    let may_explain =
+        |gap: &Gap| !(matches!(live, Live::AfterIndexBuilds(_)) && index_builds::may_cause(gap));
+    let recorded = record(state, now, differing, may_explain).await;
     // The snapshot is also needed if this process cannot write to the archive.
     if recorded != Ok(false) {
         require_snapshot(cluster, &state.slices.uri, now, DETAIL.to_owned()).await?;
@@ -36,6 +41,7 @@ pub async fn record(
     state: &CheckedState,
     now: Ts,
     differing: &[DifferingRange],
+    may_explain: impl Fn(&Gap) -> bool,
 ) -> Result<bool, Failure> {
     let Some(origin) = state.trust(Purpose::Keys).origin else {
         return Ok(false);
@@ -66,7 +72,11 @@ pub async fn record(
                 .push(Finding::new(FindingKind::Difference, times, DETAIL).of_keys(range.bounds()));
         }
     }
-    found.retain(|finding| explanations(&facts, origin, finding, (compared, now)).is_empty());
+    found.retain(|finding| {
+        !explanations(&facts, origin, finding, (compared, now))
+            .iter()
+            .any(&may_explain)
+    });
     if found.is_empty() {
         return Ok(false);
     }

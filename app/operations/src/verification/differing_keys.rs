@@ -4,7 +4,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use pitr_format::Ts;
+use pitr_format::catalog::TsNumber;
 use pitr_foundation::ranges::{self, RawRange};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::tidb_schema::{Owner, Schema};
 
@@ -27,18 +29,32 @@ pub enum Comparison {
 }
 
 /// Keys that differ. Equal keys may lie between them.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DifferingRange {
     /// The first one.
+    #[serde(serialize_with = "write_key", deserialize_with = "read_key")]
     pub first: Bytes,
     /// The last one.
+    #[serde(serialize_with = "write_key", deserialize_with = "read_key")]
     pub last: Bytes,
     /// Their number.
     pub keys: u64,
     /// Whether the cluster has none of them, as after a range delete.
     pub is_only_in_archive: bool,
     /// The earliest commit that is known to differ; [`Ts::MAX`] if none is known.
+    #[serde(with = "TsNumber")]
     pub first_commit: Ts,
+}
+
+/// Writes as much of a key as [`DifferingRange::bounds`] depends on.
+fn write_key<S: Serializer>(key: &Bytes, to: S) -> Result<S::Ok, S::Error> {
+    to.serialize_str(&hex::encode(&key[..key.len().min(MAX_BOUND_BYTES + 1)]))
+}
+
+fn read_key<'de, D: Deserializer<'de>>(from: D) -> Result<Bytes, D::Error> {
+    hex::decode(String::deserialize(from)?)
+        .map(Bytes::from)
+        .map_err(serde::de::Error::custom)
 }
 
 impl DifferingRange {
@@ -74,7 +90,7 @@ impl DifferingRange {
 }
 
 /// At most [`MAX_RANGES`] ranges, in ascending order.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct DifferingKeys(Vec<DifferingRange>);
 
 impl DifferingKeys {
@@ -122,7 +138,7 @@ pub(super) struct Schemas {
 }
 
 /// The keys that differ, apart from those of dropped tables and indexes, which TiDB's GC destroys.
-#[derive(Default)]
+#[derive(Default, Serialize, Deserialize)]
 pub(super) struct Differences {
     /// Nothing in the schema accounts for these.
     pub unexplained: DifferingKeys,
@@ -130,6 +146,15 @@ pub(super) struct Differences {
     pub new_index_entries: DifferingKeys,
     /// The number of keys that cannot be judged without the schema.
     pub undecided: u64,
+}
+
+impl Differences {
+    /// Adds those of other keys.
+    pub fn extend(&mut self, other: Differences) {
+        self.unexplained.extend(other.unexplained);
+        self.new_index_entries.extend(other.new_index_entries);
+        self.undecided += other.undecided;
+    }
 }
 
 /// Takes the comparisons of all keys in ascending order.

@@ -14,6 +14,7 @@ use pitr_foundation::cluster::{Cluster, scan};
 use pitr_restore_worker::Env;
 use pitr_restore_worker::browse::{BrowseError, keys_at};
 use pitr_restore_worker::engine::rocks::RocksEngine;
+use pitr_timeline::check_ages::SCAN_RATE;
 use tokio::sync::OnceCell;
 
 use super::differing_keys::{Collector, Comparison, DifferingKeys, Schemas};
@@ -30,18 +31,21 @@ const SCANS_AT_A_TIME: usize = 8;
 pub enum Live<'a> {
     /// For a user, who wants to know soon whether a restore equals it.
     Requested(&'a Cluster),
-    /// For the audit of the log, which reads this many bytes a second, and ignores the keys of what TiDB has dropped.
-    Audited(&'a Cluster, u64),
+    /// For the periodic checks, which read at a limited rate, and ignore the keys of what TiDB has dropped.
+    Audited(&'a Cluster),
+    /// The same after index builds that no snapshot contains yet. Index entries that only the cluster has are ignored too.
+    AfterIndexBuilds(&'a Cluster),
 }
 
 impl<'a> Live<'a> {
     pub(super) fn cluster(self) -> &'a Cluster {
-        let (Live::Requested(cluster) | Live::Audited(cluster, _)) = self;
+        let (Live::Requested(cluster) | Live::Audited(cluster) | Live::AfterIndexBuilds(cluster)) =
+            self;
         cluster
     }
 
     pub(super) fn is_audit(self) -> bool {
-        matches!(self, Live::Audited(..))
+        !matches!(self, Live::Requested(_))
     }
 }
 
@@ -52,21 +56,20 @@ pub(super) struct LiveCluster {
     at: Ts,
     /// The rate of an audit, and the lock that its partitions take turns to wait under.
     audit_rate: Option<tokio::sync::Mutex<u64>>,
+    ignores_new_indexes: bool,
     /// Read when the first range differs.
     schemas: OnceCell<Arc<Schemas>>,
 }
 
 impl LiveCluster {
     pub fn new(live: Live<'_>, at: Ts) -> Self {
-        let audit_rate = match live {
-            Live::Requested(_) => None,
-            Live::Audited(_, rate) => Some(rate.into()),
-        };
+        let audit_rate = live.is_audit().then(|| SCAN_RATE.into());
         LiveCluster {
             cluster: live.cluster().clone(),
             client: live.cluster().kv(),
             at,
             audit_rate,
+            ignores_new_indexes: matches!(live, Live::AfterIndexBuilds(_)),
             schemas: OnceCell::new(),
         }
     }
@@ -118,6 +121,8 @@ impl LiveCluster {
             let page = scan.next_page().await?;
             is_end = page.is_none();
             let page = page.unwrap_or_default();
+            let bytes = page.iter().map(|(key, value)| key.len() + value.len());
+            self.pace(env, bytes.sum::<usize>() as u64).await;
             let end = match page.last() {
                 Some((last, _)) => EncodedKey::encode(&[last, &[0][..]].concat()).into_bytes(),
                 None => range.end.clone(),
@@ -140,7 +145,9 @@ impl LiveCluster {
 
         // The archive lacks an ingested index until the next snapshot, so it is a difference unless the ingest is recorded.
         let mut differing = found.unexplained;
-        differing.extend(found.new_index_entries);
+        if !self.ignores_new_indexes {
+            differing.extend(found.new_index_entries);
+        }
         Ok(differing)
     }
 

@@ -14,9 +14,11 @@ pub mod audit_pin;
 pub mod data;
 pub mod difference;
 pub mod differing_keys;
+pub mod key_check;
 mod live_cluster;
 pub mod lost_meta;
 mod partition_checks;
+pub mod read_back;
 pub(crate) mod replayed_state;
 mod scratch_restore;
 pub mod snapshots;
@@ -51,9 +53,9 @@ use pitr_timeline::time_gate::{CLOCK_TOLERANCE, Limit, wait_for_clock};
 use scratch_restore::ScratchRestore;
 
 /// How long GC is held after the last renewal.
-const GC_TTL: Duration = Duration::from_secs(3600);
+const GC_TTL: Duration = Duration::from_secs(600);
 /// Before it is renewed.
-const GC_RENEWAL: Duration = Duration::from_secs(600);
+const GC_RENEWAL: Duration = Duration::from_secs(60);
 
 /// What a verification proved.
 #[derive(Clone, Debug, PartialEq, Serialize, JsonSchema)]
@@ -97,7 +99,10 @@ pub async fn run(
         opened => opened?,
     };
     let (restored, mut read) = (plan.restored, ReadAmounts::of(&plan));
-    let origin = plan.trust(Purpose::Keys).origin;
+    let based_on = plan
+        .trust(Purpose::Keys)
+        .origin
+        .map(|origin| origin.based_on);
     // The result for a long-term state says nothing about the log.
     let is_of_log = plan.long_term().is_none() && matches!(source.keys, KeySelection::Logged);
     let differing = Mutex::default();
@@ -112,7 +117,7 @@ pub async fn run(
                 // An external snapshot, or the log alone, may differ although the archive is right.
                 if let (Some(live), Begin::Newest) = (live, &source.policy.begin) {
                     let differing = differing.lock().clone();
-                    match difference::report(live.cluster(), &plan, differing.ranges()).await {
+                    match difference::report(live, &plan, differing.ranges()).await {
                         // A recorded change is followed by a snapshot, which the audit then uses.
                         Ok(false) if live.is_audit() => return Err(failure),
                         Ok(_) => {}
@@ -149,7 +154,7 @@ pub async fn run(
             Box::pin(audit::confirm_live(
                 source.timeline.archive(),
                 restored,
-                origin,
+                based_on,
             ))
             .await;
         }
@@ -206,6 +211,7 @@ async fn check(
         live,
         differing,
         progress: &progress,
+        reads_once: live.is_some_and(Live::is_audit),
     };
     let running = Box::pin(restore.run());
     let report = match live {
@@ -249,7 +255,7 @@ async fn check(
 }
 
 /// Keeps old versions in the cluster while they are read.
-async fn while_gc_is_held<T>(
+pub async fn while_gc_is_held<T>(
     cluster: &Cluster,
     at: Ts,
     work: impl Future<Output = T>,
@@ -270,7 +276,7 @@ async fn while_gc_is_held<T>(
     };
 
     if let Err(error) = cluster.pd.release_gc(&id).await {
-        tracing::info!(%error, "GC is blocked for at most another hour");
+        tracing::info!(%error, "GC is blocked for at most ten more minutes");
     }
     done
 }
@@ -290,7 +296,7 @@ async fn renew_hold(cluster: &Cluster, id: &str, at: Ts) -> Infallible {
     loop {
         tokio::time::sleep(GC_RENEWAL).await;
         if let Err(error) = gc_holds::hold_after(&cluster.pd, id, GC_TTL, at).await {
-            tracing::warn!(%error, "GC is blocked for at most an hour, unless PD becomes available again");
+            tracing::warn!(%error, "GC is blocked for at most ten minutes, unless PD becomes available again");
         }
     }
 }

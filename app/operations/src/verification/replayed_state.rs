@@ -8,19 +8,26 @@ use std::sync::Arc;
 use pitr_archive::Env;
 use pitr_archive::verdict::Origin;
 use pitr_budget::MemoryBudget;
+use pitr_failure::restore::restore_failure;
 use pitr_failure::{Code, Failure};
+use pitr_format::digest::QuickDigest;
 use pitr_format::digest::ScanDigest;
 use pitr_format::{Ts, tidb_keys};
 use pitr_foundation::ranges::{self, RawRange};
 use pitr_foundation::time;
+use pitr_restore_worker::restore::UnchangedFiles;
 use pitr_restore_worker::restore::{MIN_MEMORY, Versions};
+use pitr_timeline::KeySelection;
 use pitr_timeline::no_target::NoTarget;
 use pitr_timeline::{Begin, CheckedState, LogSource, Policy, Timeline, When, Writing};
+use serde::{Deserialize, Serialize};
 
 use super::differing_keys::{Collector, Comparison, Differences, Schemas};
+use super::snapshots::{compare_sha256, lengthened};
 use super::tidb_schema::Schema;
 use crate::past::scan::{Entry, Scan};
 use crate::past::{Access, Options, PastData};
+use crate::snapshot::key_parts::KeyPart;
 
 /// The disk space for each of the two states while they are compared key by key.
 const CACHE_BYTES: u64 = 128 << 20;
@@ -65,40 +72,114 @@ pub(crate) async fn digest(state: &CheckedState, temp_dir: &Path) -> Result<Scan
     Ok(outcome.report.expected_scan)
 }
 
-/// Returns whether `previous` plus the log has the digest of `snapshot`.
-pub(super) async fn has_same_digest(
-    timeline: &Timeline,
-    [previous, snapshot]: [Origin; 2],
-    temp_dir: &Path,
-) -> Result<bool, Failure> {
-    let archive = source(timeline.clone(), previous, snapshot.at)
-        .open()
-        .await?;
-    require_origin(&archive, previous)?;
-    let replayed = digest(&archive, temp_dir).await?;
-    drop(archive);
+/// Compares some keys of a snapshot with its predecessor plus the log.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct AuditPart {
+    /// The time of the predecessor; `None` for the start of the log.
+    pub(super) previous: Option<u64>,
+    pub(super) snapshot: u64,
+    pub(super) keys: KeyPart,
+}
 
-    let cluster = source(timeline.clone(), snapshot, snapshot.at)
-        .open()
-        .await?;
-    require_origin(&cluster, snapshot)?;
+/// The result of an [`AuditPart`].
+#[derive(Default, Serialize, Deserialize)]
+pub struct AuditedPart {
+    /// The folder of the predecessor, whose files with these keys are intact.
+    pub(super) folder: Option<String>,
+    /// `None` if the digests are equal.
+    pub(super) differences: Option<Differences>,
+}
 
-    // A summary can only confirm: it may be incomplete, and the snapshot may have more keys than the log.
-    let summary = cluster.summary().await;
-    let summarized = cluster
-        .base
-        .as_ref()
-        .and_then(|base| summary.visible(&base.files)?.quick());
-    if summarized.is_some() && summarized == replayed.quick() {
-        return Ok(true);
+impl AuditPart {
+    /// Reads each file of the predecessor once, and of the snapshot only its summary, unless they differ.
+    pub async fn run(&self, timeline: &Timeline, temp_dir: &Path) -> Result<AuditedPart, Failure> {
+        let keys = self.keys.within(timeline.ranges())?;
+        if keys.is_empty() {
+            return Ok(AuditedPart::default());
+        }
+        let origin = |at| Origin::snapshot(Ts::new(at), Ts::ZERO);
+        let snapshot = origin(self.snapshot);
+        let previous = self
+            .previous
+            .map_or(Origin::state(timeline.info().log_min()), origin);
+        let open = async |origin| {
+            let source = LogSource {
+                keys: KeySelection::Ranges(keys.clone()),
+                ..source(timeline.clone(), origin, snapshot.at)
+            };
+            let state = source.open_by_keys().await?;
+            require_origin(&state, origin).map(|()| state)
+        };
+
+        let archive = open(previous).await?;
+        let folder = archive.base.as_ref().map(|base| base.folder.clone());
+        let replayed = Box::pin(replay(timeline, archive, temp_dir)).await?;
+
+        let cluster = open(snapshot).await?;
+        // A summary can only confirm: it may be incomplete, and the snapshot may have more keys than the log.
+        let summary = cluster.summary().await;
+        let summarized = cluster
+            .base
+            .as_ref()
+            .and_then(|base| summary.visible(&base.files)?.quick());
+        let is_equal = replayed.is_some()
+            && (replayed == summarized || replayed == digest(&cluster, temp_dir).await?.quick());
+        drop((cluster, summary));
+
+        let mut differences = None;
+        if !is_equal {
+            differences = Some(
+                Box::pin(compare_keys(
+                    timeline,
+                    [previous, snapshot],
+                    &keys,
+                    temp_dir,
+                ))
+                .await?,
+            );
+        }
+        Ok(AuditedPart {
+            folder,
+            differences,
+        })
     }
-    Ok(replayed == digest(&cluster, temp_dir).await?)
+}
+
+/// Like [`digest`], but a summarized file that the log has not changed is only compared with its SHA-256.
+async fn replay(
+    timeline: &Timeline,
+    mut state: CheckedState,
+    temp_dir: &Path,
+) -> Result<Option<QuickDigest>, Failure> {
+    let mut sum = ScanDigest::new();
+    if let Some(mut changed) = state.base.clone() {
+        let mut damage = lengthened(&changed, &changed.files).await?;
+        let unchanged = UnchangedFiles::take(&mut changed, &state.slices)
+            .map_err(|error| restore_failure(&error, false, 0))?;
+        let summarized = state.summary().await.visible(&unchanged.files);
+        if let Some(summarized) = summarized.filter(|digest| digest.quick().is_some()) {
+            damage.extend(compare_sha256(&changed, &unchanged.files, &state.env).await?);
+            (sum, state.plan_mut().base) = (summarized, Some(changed));
+        }
+        if let Some(damage) = damage.pop() {
+            let failure = state
+                .explain(restore_failure(&damage.clone().into(), false, 0))
+                .await;
+            if failure.code == Code::ArchiveDamaged {
+                timeline.record_snapshot_damage(&damage).await;
+            }
+            return Err(failure);
+        }
+    }
+    sum.merge(&digest(&state, temp_dir).await?);
+    Ok(sum.quick())
 }
 
 /// Finds the keys in which `previous` plus the log differs from `snapshot`.
-pub(super) async fn compare_keys(
+async fn compare_keys(
     timeline: &Timeline,
     [previous, snapshot]: [Origin; 2],
+    compared: &[RawRange],
     temp_dir: &Path,
 ) -> Result<Differences, Failure> {
     let (at, keys) = (snapshot.at, timeline.ranges());
@@ -118,7 +199,7 @@ pub(super) async fn compare_keys(
         let archive = open_state(timeline, previous, at, temp_dir).await?;
         let scanning = async {
             let mut collector = Collector::new(Arc::new(Schemas { before, current }));
-            let mut sides = [&archive, &cluster].map(|data| Cursor::new(data.scan(keys, at)));
+            let mut sides = [&archive, &cluster].map(|data| Cursor::new(data.scan(compared, at)));
             while compare_next(&mut sides, &mut collector).await? {}
             Ok::<_, Failure>(collector.finish())
         };

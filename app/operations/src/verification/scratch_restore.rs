@@ -8,7 +8,7 @@ use pitr_archive::scratch::Scratch;
 use pitr_failure::{Code, Failure, advice, code_of, command};
 use pitr_format::Class;
 use pitr_restore_worker::engine::rocks::RocksEngine;
-use pitr_restore_worker::restore::{FetchingEngine, KnownFiles, unsummarized};
+use pitr_restore_worker::restore::{FetchingEngine, KnownFiles, UnchangedFiles, unsummarized};
 use pitr_restore_worker::{Progress, Report};
 use pitr_timeline::{CheckedState, Writing, summary};
 
@@ -32,6 +32,8 @@ pub(super) struct ScratchRestore<'a> {
     /// Receives the keys in which it does not.
     pub differing: &'a Mutex<DifferingKeys>,
     pub progress: &'a Arc<Progress>,
+    /// Merges the files that the log has changed. Otherwise their changed blocks are read in addition to the files.
+    pub reads_once: bool,
 }
 
 /// How an attempt failed.
@@ -72,7 +74,13 @@ impl ScratchRestore<'_> {
     async fn usable_summary(&self) -> KnownFiles {
         let (state, usable) = (self.state, summary::empty());
         if let Some(snapshot) = state.base.as_ref().filter(|_| !state.needs_all_records()) {
-            let mut regions = unsummarized(&snapshot.files, &usable);
+            let mut regions = if self.reads_once {
+                let unchanged =
+                    UnchangedFiles::take(&mut snapshot.clone(), &state.slices).unwrap_or_default();
+                unsummarized(&unchanged.files, &usable)
+            } else {
+                unsummarized(&snapshot.files, &usable)
+            };
             if regions.len() > FEW_REGIONS {
                 regions.retain(|files| {
                     files.iter().map(|file| file.size).sum::<u64>() >= MIN_FETCHED_BYTES

@@ -26,6 +26,8 @@ use pitr_timeline::{Timeline, base, summary};
 use schemars::JsonSchema;
 use serde::Serialize;
 
+use crate::snapshot::key_parts::KeyPart;
+
 /// The files of so many regions are read between two reports of the progress.
 const REGIONS_PER_REPORT: usize = 32;
 /// Regions that are summarized at the same time, each with one file on the disk.
@@ -69,6 +71,8 @@ pub(crate) struct SnapshotReader<'a> {
     bytes: u64,
     /// Gets the bytes that were read so far.
     pub progress: &'a (dyn Fn(u64) + Sync),
+    /// Only the files that begin here are read.
+    pub keys: KeyPart,
     /// Whether summaries are computed and compared, which means hashing every record.
     pub summarizes: bool,
     /// Whether a missing key is an error. Otherwise, as in a copy, only the SHA-256 of each encrypted file is compared.
@@ -89,6 +93,7 @@ impl SnapshotReader<'_> {
             states: Vec::new(),
             bytes: 0,
             progress: &|_| (),
+            keys: KeyPart::default(),
             summarizes: true,
             needs_key: false,
             recomputed: summary::empty(),
@@ -181,14 +186,15 @@ impl SnapshotReader<'_> {
     /// Checks the files of an opened snapshot.
     pub async fn check(&mut self, mut base: Base) -> Result<(Vec<File>, SnapshotCheck), Failure> {
         let is_locked = base.is_locked();
-        let files = std::mem::take(&mut base.files);
+        let mut files = std::mem::take(&mut base.files);
+        files.retain(|file| self.keys.has(file));
         let mut unread = files.clone();
         unread.retain(|file| !self.results.contains_key(&file_id(&base.folder, file)));
         for regions in unsummarized(&unread, &summary::empty()).chunks(REGIONS_PER_REPORT) {
             (self.progress)(self.bytes);
             let batch = regions.concat();
             let mut problems = if is_locked {
-                self.compare_sha256(&base, &batch).await?
+                compare_sha256(&base, &batch, &self.options.env).await?
             } else {
                 base.files = if self.summarizes {
                     self.recompute(&base, regions).await?
@@ -221,18 +227,6 @@ impl SnapshotReader<'_> {
         Ok((files, check))
     }
 
-    async fn compare_sha256(&self, base: &Base, files: &[File]) -> Result<Vec<Damage>, Failure> {
-        let (storage, mut found) = (base.storage.as_ref(), Vec::new());
-        for file in files {
-            let object = StoredObject::of_snapshot_file(&base.folder, file);
-            match object.read(storage, &self.options.env, &mut Discard).await {
-                Err(FetchError::Damage(damage)) => found.push(damage),
-                read => read?,
-            }
-        }
-        Ok(found)
-    }
-
     /// Checks and summarizes the files of regions. Returns those of the regions with damage, which have to be checked one by one.
     async fn recompute(&self, base: &Base, regions: &[Vec<File>]) -> Result<Vec<File>, Failure> {
         let checks: Vec<_> = regions
@@ -252,10 +246,29 @@ impl SnapshotReader<'_> {
     }
 }
 
+pub(super) async fn compare_sha256(
+    base: &Base,
+    files: &[File],
+    env: &Env,
+) -> Result<Vec<Damage>, Failure> {
+    let (storage, mut found) = (base.storage.as_ref(), Vec::new());
+    for file in files {
+        let object = StoredObject::of_snapshot_file(&base.folder, file);
+        match object.read(storage, env, &mut Discard).await {
+            Err(FetchError::Damage(damage)) => found.push(damage),
+            read => read?,
+        }
+    }
+    Ok(found)
+}
+
 /// Our readers ignore appended bytes, but a store that fetches the file does not.
-async fn lengthened(base: &Base, files: &[File]) -> Result<Vec<Damage>, Failure> {
+pub(super) async fn lengthened(base: &Base, files: &[File]) -> Result<Vec<Damage>, Failure> {
     let paths: Vec<_> = files.iter().map(|file| base.path_of(file)).collect();
-    let found = try_join_all(paths.iter().map(|path| base.storage.head(path))).await?;
+    let mut found = Vec::new();
+    for batch in paths.chunks(2 * REGIONS_PER_REPORT) {
+        found.extend(try_join_all(batch.iter().map(|path| base.storage.head(path))).await?);
+    }
     let longer = files.iter().zip(found).filter_map(|(file, found)| {
         let found = found.filter(|found| file.size > 0 && found.size > file.size)?;
         let what = format!("it has {} bytes instead of {}", found.size, file.size);

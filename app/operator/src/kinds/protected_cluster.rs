@@ -2,6 +2,7 @@
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::{CustomResource, KubeSchema};
+use pitr_foundation::time::parse_duration;
 use pitr_foundation::time::{Schedule, ScheduleError};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -99,10 +100,20 @@ pub struct ProtectedClusterSpec {
     #[schemars(regex(pattern = r"^[A-Za-z0-9_+/-]{1,64}$"))]
     pub keep_timezone: Option<String>,
     /// Interval between snapshots. A restore reads one snapshot and the log after it, so frequent snapshots make restores faster. Default:
-    /// `1d`, unless `snapshotSchedule` is set.
+    /// `1d`, unless `snapshotSchedule` is set. `auto` suits large clusters: it takes one when the log has reached a fifth of the data, at most
+    /// daily and at least weekly, and checks a share of the keys each day. With a shorter `retention`, it takes one in each period.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(regex(pattern = r"^[1-9][0-9]{0,4}([mhdwHDW]|min|mo)$"))]
+    #[schemars(regex(pattern = r"^(auto|[1-9][0-9]{0,4}([mhdwHDW]|min|mo))$"))]
     pub snapshot_interval: Option<String>,
+    /// Limit on the bytes that each store writes per second for a snapshot, such as `64MiB`. Default: no limit.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(regex(pattern = r"^[1-9][0-9]{0,4}[KMG]iB$"))]
+    pub snapshot_rate_limit: Option<String>,
+    /// The number of additional pods, with one processor each, that share the summaries, audits and checks. `tikv-pitr check` reports how many
+    /// processors are needed. Default: none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(max = 256), extend("format" = "int32"))]
+    pub job_workers: Option<u32>,
     /// Snapshot schedule in CronJob format, such as `0 3 * * *`. After missed runs, one snapshot is taken to catch up.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 100), regex(pattern = r"^(\S+ +){4}\S+$"))]
@@ -174,7 +185,14 @@ impl ProtectedClusterSpec {
             .snapshot_schedule
             .is_none()
             .then_some(SNAPSHOT_INTERVAL);
-        self.snapshot_interval.as_deref().or(default)
+        // `serve` does not know the period, because a CronJob applies it.
+        let is_short = |period: &&str| {
+            parse_duration(period).is_ok_and(|period| period.as_secs() < 7 * 24 * 3600)
+        };
+        match self.snapshot_interval.as_deref() {
+            Some("auto") => self.retention.as_deref().filter(is_short).or(Some("auto")),
+            other => other.or(default),
+        }
     }
 
     /// When snapshots are taken, if there is a schedule.

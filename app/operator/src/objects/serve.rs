@@ -24,6 +24,8 @@ pub enum Work {
     Coordinate,
     /// It writes the log of the store with this id.
     Store(u64),
+    /// It is one of so many that only share the background jobs.
+    Help(u32),
 }
 
 /// Settings of the processes of one cluster.
@@ -66,6 +68,7 @@ impl Serve<'_> {
         let schedule = self.snapshot_schedule.map(Schedule::to_string);
         for (key, value) in [
             ("snapshot-interval", spec.snapshot_interval()),
+            ("snapshot-rate-limit", spec.snapshot_rate_limit.as_deref()),
             ("snapshot-schedule", schedule.as_deref()),
             ("br-backups", spec.br_backups.as_deref()),
             // The spelling that the images of all releases accept.
@@ -75,10 +78,12 @@ impl Serve<'_> {
                 spec.verification_interval.as_deref(),
             ),
         ] {
+            let value = value.filter(|_| !matches!(work, Work::Help(_)));
             lines.extend(value.map(|value| format!("{key} = {}", text(value))));
         }
         match work {
             Work::Coordinate => lines.push("source = \"builtin\"".to_owned()),
+            Work::Help(_) => lines.push("coordinator = false\njob-cpu-limit = \"100%\"".to_owned()),
             Work::Store(id) => lines.push(format!("store-id = {id}")),
         }
         if let (Some(host), Some(_)) = (host(work), &self.spec.cluster.tls_secret) {
@@ -125,6 +130,7 @@ impl Serve<'_> {
         let cpu = match work {
             Work::Coordinate => "100m",
             Work::Store(_) => "500m",
+            Work::Help(_) => "1",
         };
         let run = "printf %s \"$TIKV_PITR_CONFIG\" >/tmp/tikv-pitr.toml && exec tikv-pitr serve --config /tmp/tikv-pitr.toml";
         let pod = Pod {
@@ -146,6 +152,9 @@ impl Serve<'_> {
         };
 
         let mut deployment = owner.deployment(name, &pod);
+        if let Work::Help(pods) = work {
+            deployment["spec"]["replicas"] = json!(pods);
+        }
         let template = &mut deployment["spec"]["template"];
         // Time for the last flush.
         template["spec"]["terminationGracePeriodSeconds"] = json!(120);
@@ -161,7 +170,7 @@ impl Serve<'_> {
 /// The name of a process that others call.
 fn host(work: Work) -> Option<String> {
     match work {
-        Work::Coordinate => None,
+        Work::Coordinate | Work::Help(_) => None,
         Work::Store(id) => Some(format!("store-{id}")),
     }
 }

@@ -185,13 +185,16 @@ impl Objects<'_> {
         let deployment = |purpose: &str, work| {
             with_digest(serve.deployment(self.owner, &self.owner.name_of(purpose), work))
         };
-        match self.writer {
+        let mut all = match self.writer {
             LogWriter::TiKV => vec![deployment("coordinator", Work::Coordinate)],
             LogWriter::Sidecars => stores
                 .iter()
                 .map(|id| deployment(&format!("store-{id}"), Work::Store(*id)))
                 .collect(),
-        }
+        };
+        let workers = self.spec.job_workers.filter(|pods| *pods > 0);
+        all.extend(workers.map(|pods| deployment("job-workers", Work::Help(pods))));
+        all
     }
 
     fn command(&self, args: &[&str], needs_cluster: bool) -> Command<'_> {

@@ -12,7 +12,7 @@ use pitr_cluster::etcd::{EtcdClient, MAX_TXN_OPERATIONS, compare, op};
 use pitr_failure::Failure;
 use pitr_foundation::json;
 
-use super::{PREFIX, done_key, taken_key};
+use super::PREFIX;
 
 /// Each partition needs two comparisons, and two reads if one of them fails.
 const MAX_TAKEN_AT_ONCE: usize = MAX_TXN_OPERATIONS / 2;
@@ -20,6 +20,7 @@ const MAX_TAKEN_AT_ONCE: usize = MAX_TXN_OPERATIONS / 2;
 /// One process's view of the partitions that are not done. Takes must not overlap.
 pub struct Backlog {
     etcd: Arc<EtcdClient>,
+    prefix: String,
     /// Ends with this process.
     lease: i64,
     state: Mutex<State>,
@@ -40,8 +41,14 @@ struct State {
 impl Backlog {
     /// Creates an empty backlog, which takes partitions under `lease`.
     pub fn new(etcd: Arc<EtcdClient>, lease: i64) -> Self {
+        Backlog::below(PREFIX.to_owned(), etcd, lease)
+    }
+
+    /// The same for work that is not a restore, and has its keys below `prefix`.
+    pub(super) fn below(prefix: String, etcd: Arc<EtcdClient>, lease: i64) -> Self {
         Backlog {
             etcd,
+            prefix,
             lease,
             state: Mutex::default(),
         }
@@ -89,7 +96,9 @@ impl Backlog {
 
     /// Gives up a partition that was taken here, so that it can be taken again.
     pub async fn release(&self, partition: usize) -> Result<(), Failure> {
-        self.etcd.delete(taken_key(partition).as_bytes()).await?;
+        self.etcd
+            .delete(self.taken_key(partition).as_bytes())
+            .await?;
 
         let mut state = self.state.lock();
         state.here.remove(&partition);
@@ -100,6 +109,14 @@ impl Backlog {
     /// Forgets a partition that was taken here, after it has been recorded as done.
     pub fn finish(&self, partition: usize) {
         self.state.lock().here.remove(&partition);
+    }
+
+    pub(super) fn taken_key(&self, partition: usize) -> String {
+        format!("{}taken/{partition:06}", self.prefix)
+    }
+
+    pub(super) fn done_key(&self, partition: usize) -> String {
+        format!("{}done/{partition:06}", self.prefix)
     }
 
     fn free(&self) -> usize {
@@ -122,12 +139,12 @@ impl Backlog {
     async fn try_take(&self, candidates: &[usize], count: usize) -> Result<bool, Failure> {
         let wanted = &candidates[..count];
         let process = json::encode(&ProcessName::own());
-        let keys = |number: &usize| [taken_key(*number), done_key(*number)];
+        let keys = |number: &usize| [self.taken_key(*number), self.done_key(*number)];
         let absent: Vec<_> = wanted.iter().flat_map(keys).map(compare::absent).collect();
         let reads: Vec<_> = candidates.iter().flat_map(keys).map(op::get).collect();
         let puts: Vec<_> = wanted
             .iter()
-            .map(|number| op::put_leased(taken_key(*number), process.clone(), self.lease))
+            .map(|number| op::put_leased(self.taken_key(*number), process.clone(), self.lease))
             .collect();
         let outcome = self.etcd.txn_or(absent, puts, reads).await?;
 
@@ -166,7 +183,7 @@ impl Backlog {
             return Ok(());
         }
 
-        let prefix = format!("{PREFIX}taken/");
+        let prefix = format!("{}taken/", self.prefix);
         let (taken, _) = self.etcd.get_prefix(prefix.as_bytes()).await?;
         let mut held = BTreeSet::new();
         for kv in taken {
@@ -196,7 +213,7 @@ impl Backlog {
 
         // Copied first: a partition that this process finishes during the listing may be missing from it.
         let mut excluded = self.state.lock().here.clone();
-        let prefix = format!("{PREFIX}done/");
+        let prefix = format!("{}done/", self.prefix);
         let done = self.etcd.keys(prefix.as_bytes()).await?;
         excluded.extend(done.iter().filter_map(|key| partition_of(&prefix, key)));
 

@@ -16,6 +16,7 @@ mod backlog;
 mod done;
 mod pd_ledger;
 pub mod progress;
+pub mod shared;
 
 use pitr_cluster::etcd::op;
 use pitr_cluster::tasks::imports;
@@ -151,14 +152,6 @@ async fn forget(cluster: &Cluster, identity: &Identity) -> Result<(), Failure> {
     operations.push(op::put(PLAN, text));
     cluster.etcd.txn(Vec::new(), operations).await?;
     Ok(())
-}
-
-fn taken_key(partition: usize) -> String {
-    format!("{PREFIX}taken/{partition:06}")
-}
-
-fn done_key(partition: usize) -> String {
-    format!("{PREFIX}done/{partition:06}")
 }
 
 #[cfg(test)]

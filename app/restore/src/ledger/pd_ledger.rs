@@ -23,7 +23,7 @@ use uuid::Uuid;
 
 use super::backlog::Backlog;
 use super::done::Done;
-use super::{PLAN, PREFIX, Plan, UNPROVEN, VERSION, done_key, taken_key};
+use super::{PLAN, PREFIX, Plan, UNPROVEN, VERSION};
 use crate::identity::Identity;
 use crate::proof::Method;
 use crate::proven_ledger::KeepsProofs;
@@ -258,7 +258,7 @@ impl<'a> PdLedger<'a> {
         let key = if is_unproven {
             format!("{PREFIX}{UNPROVEN}{number:06}")
         } else {
-            done_key(number)
+            self.backlog.done_key(number)
         };
         let volumes = self.state.lock().volumes.get(&number).cloned();
         let mut done = Done::of(partition, volumes);
@@ -266,7 +266,7 @@ impl<'a> PdLedger<'a> {
         done.verified_by = self.method;
         let operations = vec![
             op::put(key, json::encode(&done)),
-            op::delete(taken_key(number)),
+            op::delete(self.backlog.taken_key(number)),
         ];
         let exists = vec![compare::exists(PLAN)];
         self.cluster.etcd.txn(exists, operations).await?;
@@ -318,7 +318,7 @@ impl<'a> PdLedger<'a> {
         self.state.lock().verified_again.remove(&partition);
         let etcd = &self.cluster.etcd;
         let same = compare::unchanged(PLAN, self.plan_revision().await?);
-        let forget = op::delete(done_key(partition));
+        let forget = op::delete(self.backlog.done_key(partition));
         if Plan::read_unfinished(self.cluster).await?.is_some()
             && etcd.txn(vec![same], vec![forget]).await?.succeeded
         {

@@ -13,8 +13,11 @@ use pitr_foundation::time;
 use super::{ArchiveState, DamagedSnapshot, Pin, RecoverableReport, VerdictReport};
 use crate::base::Snapshot;
 use crate::br::BrWindow;
+use crate::check_ages::OldestChecks;
+use crate::daily_work::SnapshotInterval;
 use crate::last_proof::{Hole, LastProof, joined};
 use crate::last_runs::{self, Kind, LastRun, Outcome};
+use crate::tidb::index_builds;
 use crate::{Timeline, archive_cost, findings};
 
 /// The state of an archive. Reading it takes no meta, no log file and no SST file.
@@ -40,6 +43,11 @@ impl ArchiveFacts {
         let mut facts = ArchiveFacts::of(timeline, inventory?);
         (facts.state.verifications, facts.state.cost) = (verifications?, cost?);
         facts.state.confirmed_at = confirmed_at(timeline, &facts.state.verifications);
+        facts.state.oldest_checks = OldestChecks::of(
+            timeline.archive().catalog(),
+            &facts.inventory,
+            &facts.state.verifications,
+        );
         facts.state.restore_seconds = restore_seconds(&facts.state, facts.newest_snapshot_bytes);
         facts.state.br = BrWindow::read(timeline, &facts.inventory.facts).await?;
         Ok(facts)
@@ -59,6 +67,7 @@ impl ArchiveFacts {
                 .filter_map(DamagedSnapshot::of)
                 .collect(),
             bypasses: bypasses(facts),
+            needs_index_repair: index_builds::are_only_defect(facts, timeline.archive().catalog()),
             difference: findings::newest_difference(timeline.archive().catalog()),
             pins: timeline
                 .archive()
@@ -81,6 +90,9 @@ impl ArchiveFacts {
             .usable()
             .next_back()
             .map_or(0, |snapshot| snapshot.bytes);
+        let cadence = timeline.archive().catalog().upkeep.cadence;
+        state.snapshot_interval = cadence.and_then(SnapshotInterval::of);
+        state.workload = cadence.map(|cadence| (cadence, newest_snapshot_bytes));
         ArchiveFacts {
             state,
             inventory,
@@ -113,7 +125,9 @@ fn restore_seconds(state: &ArchiveState, newest_bytes: u64) -> Option<u64> {
     let last = state.verifications.iter().find(measured)?;
     let window = state.recoverable.as_ref()?;
     let begin = state.snapshots.last().unwrap_or(&window.from).tso;
-    let log_lasts = time::lag(window.to.ts(), Ts::new(begin));
+    // The log of all keys grows faster than that of the verified share.
+    let log_lasts =
+        time::lag(window.to.ts(), Ts::new(begin)) * 100 / last.share_percent.unwrap_or(100).max(1);
     let took = Duration::from_millis(last.milliseconds);
     let takes = last.read?.extrapolate(took, newest_bytes, log_lasts)?;
     Some(takes.as_secs_f64().ceil() as u64)

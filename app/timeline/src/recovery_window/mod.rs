@@ -11,6 +11,7 @@ use pitr_archive::inventory::{LastCheck, gaps};
 pub use pitr_archive::verdict::Grade;
 use pitr_archive::verdict::{Cause, Facts, Gap, Origin};
 use pitr_format::Ts;
+use pitr_format::catalog::upkeep::Cadence;
 use pitr_foundation::plural::counted;
 use pitr_foundation::time::{self, Shown};
 use schemars::JsonSchema;
@@ -18,6 +19,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::archive_cost::LastCost;
 use crate::br::BrWindow;
+use crate::check_ages::OldestChecks;
+use crate::daily_work::SnapshotInterval;
 use crate::last_proof::{Hole, LastProof};
 use crate::last_runs::{LastRun, Outcome};
 
@@ -54,6 +57,15 @@ pub struct ArchiveState {
     /// The last point in time at which the cluster has confirmed the log: by a snapshot, or by `verify live`. Absent if it never has.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub confirmed_at: Option<Shown>,
+    /// When `serve` takes routine snapshots. Absent if it takes none, or has not recorded that.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub snapshot_interval: Option<SnapshotInterval>,
+    /// The oldest results of the periodic checks. Absent if no `serve` reads the archive back.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub oldest_checks: Option<OldestChecks>,
+    /// Whether the latest state is inexact only because TiDB has built indexes, for which a restore prints SQL.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub needs_index_repair: bool,
     /// The keys and times of the newest difference between the log and the cluster; absent if the log has none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub difference: Option<String>,
@@ -82,6 +94,9 @@ pub struct ArchiveState {
     /// What `br restore point` can restore. Absent without `br-backups`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub br: Option<BrWindow>,
+    /// The intervals of the jobs and the size of the newest snapshot, in the process that has read the archive.
+    #[serde(skip)]
+    pub workload: Option<(Cadence, u64)>,
     /// The input of `verdict`, in the process that has read the archive.
     #[serde(skip)]
     pub facts: Option<Arc<Facts>>,

@@ -48,9 +48,7 @@ pub(crate) async fn examine(
     if keys.is_empty() {
         return Ok(None);
     }
-    let mut chosen = source_of(state, log, keys).choose().await?;
-    chosen.plan_by_keys(u64::MAX).await;
-    let part = chosen.check().await?;
+    let part = source_of(state, log, keys).open_by_keys().await?;
     if part.is_empty() {
         return Ok(None);
     }
@@ -127,7 +125,7 @@ pub(crate) async fn review(timeline: &Timeline, at: Ts, facts: &mut Facts) {
 }
 
 /// The keys that are judged, in their order; none if the log lacks the version of the schema.
-fn keys_in(logged: &[RawRange]) -> Vec<RawRange> {
+pub(super) fn keys_in(logged: &[RawRange]) -> Vec<RawRange> {
     let version = ranges::of_key(&tidb_keys::schema_version());
     if !ranges::overlap(logged, &version) {
         return Vec::new();

@@ -5,6 +5,7 @@
 //! | `effect` | which kinds of job are entirely in the log. Both of the following use only this list |
 //! | `schema_steps` | for the coordinator, which records no schema change that consists of such jobs |
 //! | `archived`, `jobs` | for a restore, which judges each job that has finished since its snapshot |
+//! | `index_builds` | for the snapshot job, which takes none for an index that a restore can rebuild |
 //! | `rebuild` | the SQL for indexes whose entries were ingested |
 //!
 //! The coordinator sees only the kind of a job, and older versions recorded every schema change. So a reader that finds only harmless
@@ -12,6 +13,7 @@
 
 mod archived;
 mod effect;
+pub mod index_builds;
 mod jobs;
 mod rebuild;
 mod report;

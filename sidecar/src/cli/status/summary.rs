@@ -6,10 +6,12 @@ use std::time::Duration;
 
 use pitr_failure::Code;
 use pitr_foundation::cluster::task_state::{self, StateOnStore, TaskOnStore, TaskState};
+use pitr_operations::log::job_reports::JobSettings;
 use pitr_operations::log::long_term;
 use pitr_operations::log::status::TaskReport;
 use pitr_operations::status::Report;
 use pitr_operations::status::health::{self, Cause, TaskFacts};
+use pitr_timeline::daily_work::SnapshotInterval;
 use pitr_timeline::states::StatesReport;
 
 use crate::cli::{estimate, output};
@@ -67,6 +69,15 @@ fn window(task: &TaskReport) -> Vec<String> {
     lines
 }
 
+fn schedule(interval: SnapshotInterval) -> String {
+    let longest = JobSettings::period(interval.max_seconds);
+    if interval.min_seconds < interval.max_seconds {
+        format!("; by need, at least every {longest}")
+    } else {
+        format!("; every {longest}")
+    }
+}
+
 fn facts(task: &TaskReport) -> Vec<String> {
     let archive = &task.archive;
     let mut lines = vec![
@@ -87,13 +98,24 @@ fn facts(task: &TaskReport) -> Vec<String> {
         let confirmed = task.job_reports.with_missing_checks(&confirmed);
         lines.push(field("confirmed", confirmed));
     }
+    lines.extend(archive.oldest_checks.iter().map(|oldest| {
+        field(
+            "oldest check",
+            format!(
+                "files read since {}, keys compared since {}",
+                oldest.read.to_second(),
+                oldest.compared.to_second()
+            ),
+        )
+    }));
     if let Some(newest) = archive.snapshots.last() {
         lines.push(field(
             "snapshots",
             format!(
-                "{}, the newest of {}",
+                "{}, the newest of {}{}",
                 archive.snapshots.len(),
-                newest.to_second()
+                newest.to_second(),
+                archive.snapshot_interval.map(schedule).unwrap_or_default()
             ),
         ));
     }

@@ -29,6 +29,11 @@ impl Run<'_> {
             Fault::HiddenCommit(number) => self.hide_commit(number),
             Fault::LostLogFile => self.lose_log_file().await,
             Fault::LostSnapshotFile => self.lose_snapshot_file(),
+            Fault::FlippedBit(kind, number) => {
+                // So that the newest file is one that no job has read.
+                self.flush().await;
+                self.flip_bit(kind, number);
+            }
             Fault::Cut(object) => self.harm(object, true),
             Fault::Lost(object) => self.harm(object, false),
             Fault::ReleasedCoordinator => {
@@ -123,7 +128,7 @@ impl Run<'_> {
         let [.., previous, at] = snapshots[..] else {
             return;
         };
-        if self.since(previous) > self.retention() {
+        if !self.year.snapshots_by_need && self.since(previous) > self.retention() {
             return;
         }
 

@@ -4,6 +4,7 @@
 //! and a second copy have their turn. Rounds are a day apart, and closer after a fault.
 
 mod faults;
+mod flipped_bits;
 mod losses;
 mod offers;
 mod plan;
@@ -21,8 +22,9 @@ use pitr_format::Ts;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
+use self::flipped_bits::FlippedBit;
 use self::losses::Losses;
-pub use self::plan::{Fault, SmallObject, Year};
+pub use self::plan::{DataFile, Fault, SmallObject, Year};
 pub use self::report::YearReport;
 use self::serve::Serve;
 use self::size::Writes;
@@ -33,7 +35,7 @@ use crate::{Bug, Violation, World};
 
 const HOUR: Duration = Duration::from_secs(3600);
 const DAY: Duration = Duration::from_secs(24 * 3600);
-const SNAPSHOT_INTERVAL: Duration = DAY;
+const WEEK: Duration = Duration::from_secs(7 * 24 * 3600);
 /// The times between two rounds until a fault has settled.
 const LONG_STEP: Duration = Duration::from_secs(12 * 3600);
 const SHORT_STEP: Duration = Duration::from_secs(30 * 60);
@@ -54,6 +56,8 @@ struct Run<'a> {
     standby_down_until: Ts,
     deletions_denied_until: Ts,
     losses: Losses,
+    /// The damage that no job has found yet.
+    flipped: Option<FlippedBit>,
     serve: Serve,
     /// The request for a snapshot that PD has.
     snapshot_due_after: Option<Ts>,
@@ -62,6 +66,8 @@ struct Run<'a> {
     copier: Copier,
     /// When the jobs last had their turn.
     last_turn: Ts,
+    /// The turn before that.
+    previous_turn: Ts,
     /// The fault after which the cluster has not been protected yet.
     unprotected_since: Option<Ts>,
     /// The time with which protection has just returned.
@@ -73,6 +79,19 @@ struct Run<'a> {
 }
 
 impl Year {
+    fn retention(&self) -> Duration {
+        DAY * self.retention_days.into()
+    }
+
+    /// The time between two routine snapshots. The log of the model never grows enough for an earlier one.
+    fn snapshot_interval(&self) -> Duration {
+        if self.snapshots_by_need {
+            self.retention().min(WEEK)
+        } else {
+            DAY
+        }
+    }
+
     /// Runs until its days have passed and the last fault has settled.
     pub fn run(&self, bug: Option<Bug>) -> Result<YearReport, Violation> {
         let mut world = World::with_bug(self.setup, bug);
@@ -113,11 +132,13 @@ impl<'a> Run<'a> {
             standby_down_until: start,
             deletions_denied_until: start,
             losses: Losses::default(),
+            flipped: None,
             serve: Serve::start(year, start),
             snapshot_due_after: None,
             retention_kill: None,
             copier: world.copier(),
             last_turn: start,
+            previous_turn: start,
             unprotected_since: None,
             recovered: None,
             next_worker_restore: start,
@@ -151,7 +172,9 @@ impl<'a> Run<'a> {
     /// The second half of a round.
     async fn maintain(&mut self) -> Result<(), Violation> {
         Box::pin(self.run_jobs()).await?;
+        self.previous_turn = self.last_turn;
         self.last_turn = self.now();
+        Box::pin(self.check_flipped_bit()).await?;
         if self.year.has_copy {
             Box::pin(self.copy()).await?;
         }
@@ -159,6 +182,7 @@ impl<'a> Run<'a> {
         Box::pin(self.check_findings()).await?;
         self.check_repairs()?;
         self.check_size()?;
+        self.check_two_snapshots()?;
         self.world.check_ciphertext()
     }
 
@@ -205,11 +229,12 @@ impl<'a> Run<'a> {
             .last_fault
             .max(self.standby_down_until)
             .max(self.deletions_denied_until);
-        self.since(end) >= SETTLING_LIMIT
+        let is_undetected = self.flipped.is_some() || self.losses.hidden_keys().next().is_some();
+        self.since(end) >= SETTLING_LIMIT && !is_undetected
     }
 
     fn retention(&self) -> Duration {
-        DAY * self.year.retention_days.into()
+        self.year.retention()
     }
 
     fn now(&self) -> Ts {

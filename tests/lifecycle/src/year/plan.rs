@@ -21,6 +21,8 @@ pub struct Year {
     pub has_standby: bool,
     /// There is a second copy.
     pub has_copy: bool,
+    /// Snapshots follow the need, as in a new archive. Otherwise they are daily.
+    pub snapshots_by_need: bool,
     /// Snapshots are also derived from the archive.
     pub derives_snapshots: bool,
     /// Each with its day, ascending. Those of one day strike in consecutive rounds.
@@ -40,6 +42,8 @@ pub enum Fault {
     LostLogFile,
     /// The newest snapshot of the cluster loses a file.
     LostSnapshotFile,
+    /// A bit changes in a retained file. The number selects the file, counting from the newest.
+    FlippedBit(DataFile, u8),
     /// An object is cut short.
     Cut(SmallObject),
     /// An object is lost.
@@ -52,6 +56,17 @@ pub enum Fault {
     DeniedDeletions(u8),
     /// The follower of the standby is down for so many days.
     StandbyOutage(u8),
+}
+
+/// An object that only the cluster can replace.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DataFile {
+    /// The records of a flush.
+    Log,
+    /// The meta of a flush.
+    Meta,
+    /// A file of a snapshot of the cluster.
+    Snapshot,
 }
 
 /// An object that can be written again.
@@ -74,7 +89,8 @@ pub enum SmallObject {
 }
 
 impl Year {
-    /// The same seed gives the same year. Eight consecutive seeds have all combinations of writer, standby and copy.
+    /// The same seed gives the same year. Eight consecutive seeds have all combinations of writer, standby and copy, and every third
+    /// seed has daily snapshots.
     pub fn of_seed(seed: u64) -> Self {
         let rng = &mut StdRng::seed_from_u64(seed);
         let mut year = Year {
@@ -90,6 +106,7 @@ impl Year {
             retention_days: pick(rng, [2, 3, 7]),
             has_standby: seed % 4 < 2,
             has_copy: seed % 8 < 4,
+            snapshots_by_need: !seed.is_multiple_of(3),
             derives_snapshots: rng.random_bool(0.25),
             faults: Vec::new(),
         };
@@ -110,6 +127,8 @@ impl Fault {
         match self {
             Fault::Outage(hours) | Fault::GcDuringOutage(hours) => u16::from(hours).div_ceil(24),
             Fault::DeniedDeletions(days) | Fault::StandbyOutage(days) => days.into(),
+            // Until it is found, no other loss may follow.
+            Fault::HiddenCommit(_) | Fault::FlippedBit(..) => 8,
             _ => 0,
         }
     }
@@ -117,6 +136,10 @@ impl Fault {
 
 /// Faults that follow each other at once. A hidden commit never meets another loss: the audit cannot replay a log with a gap.
 fn burst(rng: &mut StdRng) -> Vec<Fault> {
+    if rng.random_bool(0.15) {
+        let file = pick(rng, [DataFile::Log, DataFile::Meta, DataFile::Snapshot]);
+        return vec![Fault::FlippedBit(file, rng.random())];
+    }
     let hides_commits = rng.random_bool(0.25);
     let fault = |rng: &mut StdRng| match rng.random_range(0..16) {
         0..7 if hides_commits => Fault::HiddenCommit(rng.random()),

@@ -1,15 +1,17 @@
 //! What must have happened by now without a command.
 
+use std::time::Duration;
+
 use pitr_format::Ts;
 use pitr_format::claim::CLAIM_DIR;
 use pitr_format::finding::{Finding, FindingKind};
-use pitr_format::object_name::LOG_SUFFIX;
+use pitr_format::object_name::{LOG_SUFFIX, META_DIR};
 use pitr_standby::status::StandbyStatus;
 use pitr_timeline::catalog;
 
 use super::losses::{Loss, Lost};
 use super::offers::Offers;
-use super::{HOUR, LONG_STEP, PROTECTION_LIMIT, Run, SHORT_STEP, SNAPSHOT_INTERVAL};
+use super::{HOUR, LONG_STEP, PROTECTION_LIMIT, Run, SHORT_STEP};
 use crate::answers::text_of;
 use crate::{Invariant, Violation};
 
@@ -38,7 +40,10 @@ impl Run<'_> {
 
         self.unprotected_since.get_or_insert(self.last_fault);
         let limit = if self.losses.hidden_keys().next().is_some() {
-            SNAPSHOT_INTERVAL + LONG_STEP + PROTECTION_LIMIT
+            self.year.snapshot_interval() + LONG_STEP + PROTECTION_LIMIT
+        } else if self.flipped.is_some() {
+            // Its own check has the deadline.
+            Duration::MAX
         } else {
             PROTECTION_LIMIT
         };
@@ -94,7 +99,10 @@ impl Run<'_> {
         let is_small = |path: &&String| {
             let is_lost_claim =
                 path.starts_with(CLAIM_DIR) && !contents.objects.contains_key(*path);
-            !is_lost_claim && !path.ends_with(LOG_SUFFIX) && !path.ends_with(".sst")
+            !is_lost_claim
+                && !path.starts_with(META_DIR)
+                && !path.ends_with(LOG_SUFFIX)
+                && !path.ends_with(".sst")
         };
         match contents.harmed.keys().find(is_small) {
             Some(path) if self.is_settled() => {

@@ -16,6 +16,10 @@ pub struct YearReport {
     pub restores_by_workers: u64,
     /// How often the pin of the standby moved while retention read a snapshot.
     pub pins_moved_in_rehearsals: u64,
+    /// The flipped bits that the jobs have found before their file expired.
+    pub found_bits: u64,
+    /// The snapshots of the cluster.
+    pub snapshots: u64,
     /// The largest archive or copy relative to its bound, once the faults had settled.
     pub largest_settled_size: f64,
     /// The same at any time, such as while deletions were denied.
@@ -34,6 +38,8 @@ impl YearReport {
         self.restores += other.restores;
         self.restores_by_workers += other.restores_by_workers;
         self.pins_moved_in_rehearsals += other.pins_moved_in_rehearsals;
+        self.found_bits += other.found_bits;
+        self.snapshots += other.snapshots;
 
         self.largest_settled_size = self.largest_settled_size.max(other.largest_settled_size);
         self.largest_size = self.largest_size.max(other.largest_size);
@@ -49,11 +55,13 @@ impl fmt::Display for YearReport {
         let hours = |time: Duration| time.as_secs_f64() / 3600.0;
         write!(
             f,
-            "{} rounds, {} faults, {} restores ({} with a worker), {} pins moved during retention; \
+            "{} rounds, {} faults, {} flipped bits found, {} snapshots, {} restores ({} with a worker), {} pins moved during retention; \
              the largest archive had {:.2} of its bound ({:.2} during faults); \
              the longest time without protection was {:.1} h ({:.1} h after a hidden commit)",
             self.rounds,
             self.faults,
+            self.found_bits,
+            self.snapshots,
             self.restores,
             self.restores_by_workers,
             self.pins_moved_in_rehearsals,

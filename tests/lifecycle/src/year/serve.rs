@@ -10,12 +10,12 @@ use pitr_format::claim::Claim;
 use pitr_format::object_name::HOLDS_DIR;
 use pitr_foundation::Source;
 use pitr_jobs::{
-    Audit, Completeness, DerivedSnapshots, Flushes, Index, Job, KeyRingJob, LogSorting,
-    RetentionJob, Snapshots, Summaries, Verifications,
+    Audit, ByNeed, Completeness, DerivedSnapshots, Flushes, Index, Job, KeyRingJob, LogSorting,
+    ReadBack, RetentionJob, Rotation, Routine, Snapshots, Summaries, Verifications,
 };
 use pitr_timeline::{archive, catalog, repair};
 
-use super::{DAY, Run, SNAPSHOT_INTERVAL, Year, later};
+use super::{DAY, Run, Year, later};
 use crate::answers::require_cause;
 use crate::commands::expire_locks;
 use crate::copy::claim_of;
@@ -25,8 +25,6 @@ use crate::{Bug, Invariant, Violation};
 
 const FLUSH_INTERVAL: Duration = Duration::from_secs(180);
 const VERIFY_INTERVAL: Duration = Duration::from_secs(3 * 24 * 3600);
-/// After a fault, it takes two snapshots and an audit to confirm the log. Each may be a step late.
-const CONFIRMATION_LIMIT: Duration = Duration::from_secs(4 * 24 * 3600);
 
 pub(super) struct Serve {
     snapshots: Scheduled<Snapshots>,
@@ -34,6 +32,9 @@ pub(super) struct Serve {
     summaries: Scheduled<Summaries>,
     audit: Scheduled<Audit>,
     verifications: Scheduled<Verifications>,
+    rotation: Scheduled<Rotation>,
+    new_log: Scheduled<ReadBack>,
+    retained_files: Scheduled<ReadBack>,
     completeness: Scheduled<Completeness>,
     index: Scheduled<Index>,
     key_ring: Scheduled<KeyRingJob>,
@@ -49,25 +50,47 @@ impl Serve {
             Source::Cdc
         };
         let sorting = LogSorting::new(Flushes::of_coordinator(source), Limits::default(), 1);
-        let retention = RetentionJob::new(DAY * year.retention_days.into(), FLUSH_INTERVAL);
+        let routine = routine_of(year);
+        let snapshots = Snapshots::new(routine.snapshot_interval, None, true).with_routine(routine);
+        let verifications = Verifications::new(Duration::ZERO).with_routine(routine);
+        let retention = RetentionJob::new(year.retention(), FLUSH_INTERVAL).with_routine(routine);
 
         Serve {
-            snapshots: Scheduled::new(Snapshots::new(SNAPSHOT_INTERVAL, None, true), now),
+            snapshots: Scheduled::new(snapshots, now),
             derived_snapshots: Scheduled::new(DerivedSnapshots::new(1, 1, FLUSH_INTERVAL), now)
                 .at_most_every(DAY),
             summaries: Scheduled::new(Summaries::default(), now),
-            // A live audit needs a playground, whose sockets do not work with the simulated clock, and daily snapshots confirm the log
-            // before one is due. The sequences run it, as `Step::LiveAuditJob`.
+            // A comparison with the cluster needs a playground, whose sockets do not work with the simulated clock. So only snapshots
+            // confirm the log here. The sequences compare, in `Step::LiveAuditJob` and `Step::RotationJob`.
             audit: Scheduled::new(Audit::new(Duration::ZERO, false), now),
             // The job measures its interval by the clock of the machine.
-            verifications: Scheduled::new(Verifications::new(Duration::ZERO), now)
-                .at_most_every(VERIFY_INTERVAL),
+            verifications: Scheduled::new(verifications, now).at_most_every(VERIFY_INTERVAL),
+            rotation: Scheduled::new(Rotation::new(routine), now),
+            new_log: Scheduled::new(ReadBack::of_new_log(routine), now),
+            retained_files: Scheduled::new(ReadBack::of_retained_files(routine), now),
             completeness: Scheduled::new(Completeness::default(), now),
             index: Scheduled::new(Index::default(), now),
             key_ring: Scheduled::new(KeyRingJob::new(source), now),
             sorting: Scheduled::new(sorting, now).at_most_every(DAY),
             retention: Scheduled::new(retention, now),
         }
+    }
+}
+
+/// `serve --retention` with a `snapshot-interval` of `auto` or `1d`. The default would change when a released version writes the catalog.
+fn routine_of(year: &Year) -> Routine {
+    let (by_need, snapshot_interval) = if year.snapshots_by_need {
+        (ByNeed::Always, year.retention() / 7)
+    } else {
+        (ByNeed::Never, DAY)
+    };
+    Routine {
+        by_need,
+        snapshot_interval,
+        retention: Some(year.retention()),
+        verify_interval: DAY,
+        is_verify_default: true,
+        audits: true,
     }
 }
 
@@ -133,7 +156,8 @@ impl Run<'_> {
     pub(super) async fn run_jobs(&mut self) -> Result<(), Violation> {
         Box::pin(self.take_due_snapshot()).await?;
 
-        let is_fault_recent = self.since(self.last_fault) < CONFIRMATION_LIMIT;
+        // After a fault, it takes two snapshots and an audit to confirm the log. Each may be a step late.
+        let is_fault_recent = self.since(self.last_fault) < self.year.snapshot_interval() + 3 * DAY;
         let (host, serve) = (self.world.host(), &mut self.serve);
         // It measures the time since its last maintenance by the clock of the machine.
         serve.index.job = Index::default();
@@ -151,6 +175,11 @@ impl Run<'_> {
             if !audited.as_ref().is_err_and(is_excused) {
                 results.push(audited);
             }
+        }
+        if self.world.bug != Some(Bug::NoReadBack) {
+            results.push(serve.rotation.run_if_due(&host).await);
+            results.push(serve.new_log.run_if_due(&host).await);
+            results.push(serve.retained_files.run_if_due(&host).await);
         }
         if self.year.derives_snapshots {
             results.push(serve.derived_snapshots.run_if_due(&host).await);
@@ -184,7 +213,7 @@ impl Run<'_> {
 
         let is_requested = host.is_snapshot_requested.into_inner();
         let newest = self.intact_snapshots().pop();
-        let is_due = newest.is_none_or(|at| self.since(at) >= SNAPSHOT_INTERVAL);
+        let is_due = newest.is_none_or(|at| self.since(at) >= self.year.snapshot_interval());
         if self.is_settled() && is_requested != is_due {
             return Invariant::SnapshotsFollowNeed.violated(format!(
                 "requested: {is_requested}, the newest is of {newest:?}"
@@ -197,6 +226,7 @@ impl Run<'_> {
         self.world.snapshot(false).await;
         let taken = self.intact_snapshots().pop();
         if let Some(at) = taken.filter(|_| taken != newest) {
+            self.report.snapshots += 1;
             self.snapshot_due_after = None;
             if self.losses.reveal_by_snapshot(at) {
                 self.last_fault = at;

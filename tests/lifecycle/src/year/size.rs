@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use pitr_format::Ts;
 use pitr_format::object_name::{LOG_SUFFIX, META_DIR};
 use pitr_format::sorted_part::SORTED_DIR;
-use pitr_timeline::snapshot_folders::folder_of;
+use pitr_timeline::snapshot_folders::{folder_of, list_path, of_whole};
 
 use super::{LONG_STEP, PROTECTION_LIMIT, Run, earlier};
 use crate::storage::ModelStorage;
@@ -44,12 +44,37 @@ impl Writes {
 }
 
 impl Run<'_> {
+    /// If snapshots follow the need, the archive retains the two newest, whatever its period is.
+    pub(super) fn check_two_snapshots(&self) -> Result<(), Violation> {
+        // After a loss, the one that takes the place of a damaged snapshot may be gone already.
+        if !self.year.snapshots_by_need || !self.losses.0.is_empty() {
+            return Ok(());
+        }
+        let objects = &self.world.storage.contents().objects;
+        for at in self.intact_snapshots().into_iter().rev().take(2) {
+            if !objects.contains_key(&list_path(&of_whole(at))) {
+                return Invariant::NothingPromisedIsDeleted
+                    .violated(format!("the snapshot of {at} is gone"));
+            }
+        }
+        Ok(())
+    }
+
     pub(super) fn check_size(&mut self) -> Result<(), Violation> {
         self.writes.add_new(&self.world.storage, self.now());
 
         // The job runs once an hour.
         let start = earlier(self.now(), self.retention() + PROTECTION_LIMIT);
-        let needed = self.intact_snapshots().into_iter().rfind(|at| *at <= start);
+        let snapshots = self.intact_snapshots();
+        let mut needed = snapshots.iter().copied().rfind(|at| *at <= start);
+        if self.year.snapshots_by_need {
+            // The two newest remain. The deletion of the third waits for the audit in the next round.
+            let mut audited = snapshots
+                .iter()
+                .rev()
+                .filter(|at| **at < self.previous_turn);
+            needed = needed.min(audited.nth(1).copied());
+        }
         // The flush before a snapshot may have the values of later commits.
         let oldest = needed.map_or(Ts::ZERO, |at| earlier(at, LONG_STEP + PROTECTION_LIMIT));
         let bound = self.writes.bytes_since(oldest) + OVERHEAD_BYTES;

@@ -44,6 +44,21 @@ fn a_cached_scan_follows_a_blind_interval_that_is_recorded_or_withdrawn() {
 }
 
 #[test]
+fn the_rotating_check_finds_a_hidden_commit_and_nothing_else() {
+    let steps = [
+        [Write(66), Days(9), Flush, RotationJob],
+        [Write(2), Days(9), Flush, RotationOfHiddenCommit],
+        [SnapshotJob, Flush, Gaps, Read(Reader::Restore, End)],
+    ];
+
+    for counts in run_with_both_writers(&steps.concat()) {
+        for kind in ["RotationJob", "RotationOfHiddenCommit"] {
+            assert_eq!(counts.steps[kind], (1, 1), "{kind}");
+        }
+    }
+}
+
+#[test]
 fn the_live_audit_finds_a_hidden_commit_and_nothing_else() {
     let steps = [
         [Write(66), Days(9), Flush, LiveAuditJob],

@@ -3,7 +3,7 @@
 use std::panic::catch_unwind;
 use std::time::Instant;
 
-use pitr_lifecycle::year::{Fault, SmallObject, Year, YearReport};
+use pitr_lifecycle::year::{DataFile, Fault, SmallObject, Year, YearReport};
 use pitr_lifecycle::{Bug, Invariant, Setup};
 
 use crate::sequences::parse_seeds;
@@ -20,8 +20,18 @@ fn days(is_written_by_tikv: bool, faults: &[(u16, Fault)]) -> Year {
         retention_days: 2,
         has_standby: false,
         has_copy: false,
+        snapshots_by_need: false,
         derives_snapshots: false,
         faults: faults.to_vec(),
+    }
+}
+
+/// The defaults of `serve --retention 7d`.
+fn weeks(is_written_by_tikv: bool, faults: &[(u16, Fault)]) -> Year {
+    Year {
+        retention_days: 7,
+        snapshots_by_need: true,
+        ..days(is_written_by_tikv, faults)
     }
 }
 
@@ -47,6 +57,63 @@ fn protection_and_retention_return_without_a_command() {
         println!("{report}");
         assert!(report.pins_moved_in_rehearsals > 0);
     }
+}
+
+#[test]
+fn snapshots_by_need_are_weekly_and_follow_every_loss() {
+    let faults = [
+        (9, Fault::HiddenCommit(0)),
+        (18, Fault::LostSnapshotFile),
+        (22, Fault::GcDuringOutage(4)),
+        (22, Fault::KilledRetention(6)),
+    ];
+    for is_written_by_tikv in [false, true] {
+        let year = Year {
+            days: 30,
+            has_standby: true,
+            has_copy: true,
+            ..weeks(is_written_by_tikv, &faults)
+        };
+        // Those of days 0, 7 and 14, one after each of the three losses, and that of day 29.
+        assert_eq!(year.run(None).unwrap().snapshots, 7);
+    }
+}
+
+#[test]
+fn two_snapshots_remain_with_a_short_period() {
+    let year = Year {
+        days: 8,
+        retention_days: 2,
+        ..weeks(false, &[])
+    };
+    assert_eq!(year.run(None).unwrap().snapshots, 5);
+}
+
+/// On day 9, the archive has the snapshots of days 0 and 7, and all its log.
+fn assert_flipped_bits_are_found(kind: DataFile, numbers: [u8; 2]) {
+    for (number, is_written_by_tikv) in numbers.into_iter().flat_map(|it| [(it, false), (it, true)])
+    {
+        let year = Year {
+            retention_days: 30,
+            ..weeks(is_written_by_tikv, &[(9, Fault::FlippedBit(kind, number))])
+        };
+        assert_eq!(year.run(None).unwrap().found_bits, 1, "{year:?}");
+    }
+}
+
+#[test]
+fn a_flipped_bit_is_found_in_new_and_old_log_files() {
+    assert_flipped_bits_are_found(DataFile::Log, [0, 5]);
+}
+
+#[test]
+fn a_flipped_bit_is_found_in_new_and_old_metas() {
+    assert_flipped_bits_are_found(DataFile::Meta, [0, 5]);
+}
+
+#[test]
+fn a_flipped_bit_is_found_in_new_and_old_snapshots() {
+    assert_flipped_bits_are_found(DataFile::Snapshot, [0, 4]);
 }
 
 #[test]
@@ -101,6 +168,15 @@ fn a_year_finds_a_damaged_claim_that_stops_the_log() {
 fn a_year_finds_a_hidden_commit_that_is_not_audited() {
     let year = days(false, &[(1, Fault::HiddenCommit(0))]);
     assert_found(&year, Bug::NoAudit, Invariant::LossesAreRecorded);
+}
+
+#[test]
+fn a_year_finds_a_file_that_is_not_read_back() {
+    let year = Year {
+        retention_days: 30,
+        ..weeks(false, &[(9, Fault::FlippedBit(DataFile::Log, 5))])
+    };
+    assert_found(&year, Bug::NoReadBack, Invariant::DamageIsFound);
 }
 
 #[test]

@@ -55,6 +55,19 @@ pub(super) async fn serve(
     let daemon = me.daemon.clone();
     reports.show_connected(&cluster, None);
     reports.board.update(|page| page.daemon.clone_from(&daemon));
+    let budget = MemoryBudget::new(config.memory_budget.get());
+    let jobs = JobRunner::new(config, &cluster, &reports, budget);
+    let help = jobs.start_help();
+    if config.only_helps() {
+        tracing::info!(
+            cpu_percent = config.job_cpu_percent(),
+            "working for the jobs of other processes"
+        );
+        stopped(stop).await;
+        help.leave().await;
+        return Ok(());
+    }
+
     let cluster_id = cluster.pd.cluster_id();
     let logs = if me.embedded {
         "embedded logs"
@@ -73,8 +86,6 @@ pub(super) async fn serve(
         periods,
         config.source,
     );
-    let budget = MemoryBudget::new(config.memory_budget.get());
-    let jobs = JobRunner::new(config, &cluster, &reports, budget);
     let coordination = Coordination::start(config, &cluster, &daemon, claims, jobs, &reports);
     let announcement = Announcement {
         cluster: cluster.clone(),
@@ -90,6 +101,6 @@ pub(super) async fn serve(
         open_storage,
     };
     let (ended, ()) = tokio::join!(watcher.follow(stop), announced);
-    coordination.leave().await;
+    tokio::join!(coordination.leave(), help.leave());
     ended
 }

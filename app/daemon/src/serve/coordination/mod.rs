@@ -5,7 +5,6 @@ pub(super) mod archive_claims;
 mod assigned_jobs;
 mod blind_stores;
 mod import_gaps;
-mod key_cache;
 mod peers;
 mod pending_checkpoints;
 mod precedence;

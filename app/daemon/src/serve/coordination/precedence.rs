@@ -1,6 +1,7 @@
 //! Announces for which archives this process has settings, and derives its [`Roles`] from the announcements of all processes.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use pitr_authority::election::{BEAT, COORDINATORS, Candidate};
 use pitr_authority::process::host_name;
@@ -12,15 +13,16 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
-use super::key_cache::{self, CachedKeys};
 use super::peers::{Announced, Peers};
 use super::roles::{Election, Place, Ranks, Roles};
 use crate::config::Config;
 use crate::serve::jobs::Settings;
+use crate::serve::key_cache::{self, CachedKeys};
 use crate::serve::stop::stopped;
 
 /// Lease in hex → an [`Announcement`] as JSON.
 const RANKS: &str = "/tikv-pitr/v1/precedence/";
+const RELIST_PER_KEY: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
@@ -62,8 +64,8 @@ impl Precedence {
         let mut announced = None;
         tokio::select! {
             () = stopped(&mut stop) => {}
-            () = key_cache::follow(&self.cluster.etcd, RANKS, announcement_cache) => {}
-            () = key_cache::follow(&self.cluster.etcd, COORDINATORS, candidate_cache) => {}
+            () = key_cache::follow(&self.cluster.etcd, RANKS, RELIST_PER_KEY, announcement_cache) => {}
+            () = key_cache::follow(&self.cluster.etcd, COORDINATORS, RELIST_PER_KEY, candidate_cache) => {}
             () = self.update_roles(announcements, candidates) => {}
             () = self.keep_announced(&mut announced) => {}
         }

@@ -124,6 +124,7 @@ impl TaskSealer {
         }
         let due = SnapshotDue {
             after: loss.to.get(),
+            may_be_ddl: false,
             reason,
             is_repeated,
         };

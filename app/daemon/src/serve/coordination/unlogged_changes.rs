@@ -444,8 +444,14 @@ async fn record(
         Some(earlier.to) <= newest
             && time::lag(last.to, earlier.to) < 2 * REPEATED_SNAPSHOT_INTERVAL
     };
+    // The request replaces a pending one, which may have another cause.
+    let pending = request::snapshot_due(cluster, storage, uri).await?;
     let due = SnapshotDue {
         after: last.to.get(),
+        may_be_ddl: pending.is_none_or(|due| due.may_be_ddl)
+            && changes
+                .iter()
+                .all(|change| change.kind != UnloggedKind::RangeDelete),
         reason: doubts::describe_unlogged(last),
         is_repeated: archive.catalog().unlogged.iter().any(has_led_to_snapshot),
     };

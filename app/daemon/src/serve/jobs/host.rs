@@ -13,7 +13,7 @@ use pitr_foundation::cluster::Cluster;
 use pitr_foundation::cluster::members::{self, StoreStatus};
 use pitr_foundation::ranges::RawRange;
 use pitr_foundation::storage::{keys_of_task, uri_of_task};
-use pitr_jobs::{Host, Load, SourceCluster, Workspace};
+use pitr_jobs::{Answer, Host, Load, Part, SourceCluster, Workspace};
 use pitr_operations::log::job_reports::JobStatus;
 use pitr_operations::snapshot::backup::{Progress, Request, SnapshotReport};
 use pitr_operations::snapshot::due;
@@ -21,9 +21,11 @@ use pitr_operations::snapshot::request::{self, SnapshotDue};
 use pitr_storage::SharedStorage;
 use pitr_timeline::last_runs::LastRun;
 use pitr_timeline::{ingest_notes, past_log};
+use tokio::sync::{Mutex, OwnedMutexGuard};
 
 use super::JobRunner;
 use super::results::JobResults;
+use super::upkeep::Upkeep;
 use crate::storage;
 
 #[derive(Clone)]
@@ -31,6 +33,8 @@ pub(super) struct TaskHost {
     pub runner: JobRunner,
     pub task: Task,
     pub results: Arc<JobResults>,
+    pub snapshot_rate_limit: Option<u64>,
+    summary_turn: Arc<Mutex<()>>,
 }
 
 impl TaskHost {
@@ -46,6 +50,8 @@ impl TaskHost {
             runner,
             task,
             results,
+            snapshot_rate_limit: None,
+            summary_turn: Arc::default(),
         }
     }
 }
@@ -106,7 +112,7 @@ impl SourceCluster for TaskHost {
             at: None,
             archive: None,
             keys: self.keys()?,
-            rate_limit: Arc::default(),
+            rate_limit: Arc::new(self.snapshot_rate_limit.unwrap_or_default().into()),
             written_by: format!("tikv-pitr {}", env!("CARGO_PKG_VERSION")),
         };
         due::protect(
@@ -149,9 +155,25 @@ impl Host for TaskHost {
     {
         match load {
             Load::Data => self.runner.memory.run_on_data(work).await,
-            Load::Throttled => self.runner.memory.run_throttled(work).await,
+            Load::Help => self.runner.memory.run_beside_jobs(work).await,
             Load::Metadata => self.runner.memory.run_on_metadata(work).await,
         }
+    }
+
+    async fn require_owner(&self) -> Result<(), Failure> {
+        self.check_owner().await
+    }
+
+    async fn complete(&self, job: &'static str, parts: Vec<Part>) -> Result<Vec<Answer>, Failure> {
+        self.share(job, parts).await
+    }
+
+    async fn summary_turn(&self) -> Option<OwnedMutexGuard<()>> {
+        Some(self.summary_turn.clone().lock_owned().await)
+    }
+
+    fn do_snapshots_or_audits_fail(&self) -> bool {
+        self.results.is_failing(Upkeep::ClusterSnapshots) || self.results.is_failing(Upkeep::Audit)
     }
 
     fn report_snapshots(&self, failures: u64, last: Option<&Failure>) {

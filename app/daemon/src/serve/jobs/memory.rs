@@ -24,7 +24,6 @@ const METADATA_MEMORY: u64 = 16 << 20;
 pub(super) struct JobMemory {
     process: Arc<MemoryBudget>,
     data_turn: Arc<Mutex<()>>,
-    throttled_turn: Arc<Mutex<()>>,
     temp_dir: PathBuf,
 }
 
@@ -33,7 +32,6 @@ impl JobMemory {
         JobMemory {
             process,
             data_turn: Arc::default(),
-            throttled_turn: Arc::default(),
             temp_dir,
         }
     }
@@ -52,8 +50,13 @@ impl JobMemory {
         self.run(bytes, Some(turn), work).await
     }
 
-    /// Runs work that reads records for days, next to the other jobs. If the budget is too small for both, they take turns.
-    pub async fn run_throttled<T, W>(
+    /// Returns whether more than half of the budget is in use, as when the log has a backlog.
+    pub fn is_scarce(&self) -> bool {
+        self.process.used() > self.process.limit() / 2
+    }
+
+    /// Runs work that reads records next to the other jobs. If the budget is too small for both, they take turns.
+    pub async fn run_beside_jobs<T, W>(
         &self,
         work: impl FnOnce(Workspace) -> W + Send + 'static,
     ) -> Result<T, Failure>
@@ -66,8 +69,7 @@ impl JobMemory {
             return self.run_on_data(work).await;
         }
 
-        let turn = self.throttled_turn.clone().lock_owned().await;
-        self.run(bytes, Some(turn), work).await
+        self.run(bytes, None, work).await
     }
 
     /// Runs short work that reads only metadata. It does not wait for other jobs, which may take hours.
@@ -151,10 +153,10 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_throttled_job_leaves_the_turn_to_other_jobs_that_read_data() {
+    async fn help_leaves_the_turn_to_other_jobs_that_read_data() {
         let memory = JobMemory::new(MemoryBudget::new(128 << 20), PathBuf::new());
         let data_turn = memory.data_turn.clone();
-        let is_free = memory.run_throttled(async move |_| Ok(data_turn.try_lock().is_ok()));
+        let is_free = memory.run_beside_jobs(async move |_| Ok(data_turn.try_lock().is_ok()));
         assert!(is_free.await.unwrap());
     }
 

@@ -4,6 +4,7 @@
 //! | Job | Runs in |
 //! |---|---|
 //! | those of [`pitr_jobs`], [`copy`], [`hazards`] | the candidate with the most settings for the archive |
+//! | the parts of those that read much data | [every process](sharing) |
 //! | [`LogSorting`] | the sidecar of each store, and that candidate for what they left |
 
 mod copy;
@@ -15,6 +16,7 @@ mod record;
 mod results;
 mod runner;
 mod settings;
+mod sharing;
 mod upkeep;
 
 use std::sync::Arc;
@@ -30,7 +32,8 @@ use pitr_cluster::tasks::Task;
 use pitr_foundation::cluster::Cluster;
 use pitr_jobs::{
     Audit, BrBackups, Completeness, DerivedSnapshots, Flushes, Index, KeyRingJob, LogSorting,
-    RetentionJob, Snapshots, StateVerifications, Summaries, Verifications, VolumeSorting,
+    ReadBack, RetentionJob, Rotation, Snapshots, StateVerifications, Summaries, Verifications,
+    VolumeSorting,
 };
 use pitr_operations::log::compact;
 use pitr_operations::log::job_reports::JobSettings;
@@ -84,9 +87,21 @@ impl JobRunner {
     pub async fn run_for_archive(self, task: Task, others: Vec<Settings>) {
         let mut previous = record::previous(&self.cluster, &task, None).await;
         previous.jobs.retain(|job| !missing_work::has_reported(job));
-        let host = TaskHost::new(self, task, None, previous.jobs);
+        let (merged, mut settings) = match Settings::of(&self.config, &task, host_name()) {
+            Some(own) => own.merge(&others),
+            None => (Settings::default(), Settings::inherit(previous.settings)),
+        };
+        if settings.configured.is_empty() {
+            settings.host = host_name();
+        }
+        settings.snapshot_rate_limit = merged.snapshot_rate_limit.or(self.config.snapshot_rate());
+
+        let mut host = TaskHost::new(self, task, None, previous.jobs);
+        host.snapshot_rate_limit = settings.snapshot_rate_limit;
         let TaskHost { runner, task, .. } = &host;
-        let config = &runner.config;
+        let config = &runner
+            .config
+            .with_snapshot_interval(merged.snapshot_interval);
         let is_protected = config.protects(task);
         let flush_interval = config.log_backup.max_flush_interval.get();
         let verify_interval = config.verify_restore_interval_of(task);
@@ -99,13 +114,7 @@ impl JobRunner {
         let derived = config
             .snapshot_from_archive_after
             .map(|growth| DerivedSnapshots::new(growth.get(), MIN_CHANGES, flush_interval));
-        let (merged, mut settings) = match Settings::of(config, task, host_name()) {
-            Some(own) => own.merge(&others),
-            None => (Settings::default(), Settings::inherit(previous.settings)),
-        };
-        if settings.configured.is_empty() {
-            settings.host = host_name();
-        }
+        let routine = config.routine_of(task, merged.retention_seconds.map(Duration::from_secs));
         for conflict in &settings.conflicts {
             tracing::warn!(task = task.name, "{conflict}");
         }
@@ -121,6 +130,7 @@ impl JobRunner {
             RetentionJob::new(Duration::from_secs(seconds), flush_interval)
                 .with_br_backups(config.br_backups.is_some() || is_missing(Upkeep::BrBackups))
                 .with_policy(merged.policy())
+                .with_routine(routine)
         });
         let copy_retention = merged.copy_retention_seconds.map(Duration::from_secs);
         let copy = CopyJob::new(config, task, copy_retention).filter(|_| !is_missing(Upkeep::Copy));
@@ -131,11 +141,11 @@ impl JobRunner {
                 .map(|(job, work)| host.repeat(job, Some(MissingWork { work, pause }))),
         );
         let br_backups = runner.br_backups(&merged).filter(|_| is_protected);
-        let verifications =
-            (!verify_interval.is_zero()).then(|| Verifications::new(verify_interval));
+        let verifications = (!verify_interval.is_zero())
+            .then(|| Verifications::new(verify_interval).with_routine(routine));
+        let checks = verifications.is_some().then_some(routine);
         let checks_gaps = is_protected && !config.verify_restore_interval.get().is_zero();
-        // A zero `verify-restore-interval` turns off all checks of the archive in `storage.url`.
-        let audit = (checks_gaps || !is_protected).then(|| {
+        let audit = routine.audits.then(|| {
             Audit::new(
                 config.unlogged_check_interval.get(),
                 !verify_interval.is_zero(),
@@ -157,7 +167,10 @@ impl JobRunner {
             });
         let _reporting = SnapshotReporting::start(&host);
         tokio::join!(
-            host.repeat(Upkeep::ClusterSnapshots, Some(snapshots)),
+            host.repeat(
+                Upkeep::ClusterSnapshots,
+                Some(snapshots.with_routine(routine))
+            ),
             host.repeat(Upkeep::Snapshots, derived),
             host.repeat(Upkeep::Summaries, Some(Summaries::default())),
             host.repeat(Upkeep::BrBackups, br_backups),
@@ -165,6 +178,9 @@ impl JobRunner {
             missing,
             host.repeat(Upkeep::Audit, audit),
             host.repeat(Upkeep::Verification, verifications),
+            host.repeat(Upkeep::Rotation, checks.map(Rotation::new)),
+            host.repeat(Upkeep::LogReadBack, checks.map(ReadBack::of_new_log)),
+            host.repeat(Upkeep::ReadBack, checks.map(ReadBack::of_retained_files)),
             host.repeat(Upkeep::LongTerm, state_verifications),
             host.repeat(
                 Upkeep::Completeness,

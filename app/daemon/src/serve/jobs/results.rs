@@ -73,6 +73,12 @@ impl JobResults {
         }
     }
 
+    /// Returns whether the last attempt of a job has failed.
+    pub fn is_failing(&self, work: Upkeep) -> bool {
+        let jobs = self.jobs.lock();
+        jobs.get(&work).is_some_and(|job| job.failures > 0)
+    }
+
     /// Returns the state of all jobs.
     pub fn statuses(&self, now: Ts) -> Vec<JobStatus> {
         let judge = |(work, job): (&Upkeep, &JobStatus)| {

@@ -1,17 +1,18 @@
 //! Merges the settings of the processes that have `-s` for one archive, toward keeping more. Only one of them runs the jobs.
 //!
-//! A process without a setting has no opinion on it. Periods and counts are merged by their maximum. Work that needs credentials or a
-//! schedule of another process is not taken over, but reported.
+//! A process without a setting has no opinion on it. Periods and counts are merged by their maximum, the interval and the rate
+//! limit of snapshots by their minimum. Work that needs credentials or a schedule of another process is not taken over, but reported.
 
 use std::net::SocketAddr;
 
 use pitr_cluster::tasks::Task;
+use pitr_foundation::size;
 use pitr_operations::log::job_reports::{ConfiguredWork, JobSettings};
 use pitr_timeline::states::{PolicyChange, Unit};
 use serde::{Deserialize, Serialize};
 
 use super::upkeep::Upkeep;
-use crate::config::Config;
+use crate::config::{Config, Interval};
 
 /// What one process asks for. It is announced in PD, so it has no credentials.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -29,6 +30,8 @@ pub(in crate::serve) struct Settings {
     br_backups: Option<String>,
     derives_snapshots: bool,
     verifies: bool,
+    pub snapshot_interval: Option<Interval>,
+    pub snapshot_rate_limit: Option<u64>,
 }
 
 impl Settings {
@@ -43,6 +46,8 @@ impl Settings {
             copy: config.copy.url.clone().map(String::from),
             copy_retention_seconds: config.copy.retention.map(|period| period.get().as_secs()),
             br_backups: config.br_backups.clone().map(String::from),
+            snapshot_interval: config.given_snapshot_interval(),
+            snapshot_rate_limit: config.snapshot_rate(),
             derives_snapshots: config.snapshot_from_archive_after.is_some(),
             verifies: !config.verify_restore_interval_of(task).is_zero(),
         })
@@ -68,6 +73,14 @@ impl Settings {
             merged.retention_seconds = merged.retention_seconds.max(other.retention_seconds);
             merged.keep = std::array::from_fn(|unit| merged.keep[unit].max(other.keep[unit]));
             merged.timezone = merged.timezone.or(other.timezone.clone());
+            let intervals = [merged.snapshot_interval, other.snapshot_interval];
+            // A fixed interval is a promise, which `auto` would not keep.
+            merged.snapshot_interval = intervals
+                .into_iter()
+                .flatten()
+                .min_by_key(|interval| (*interval == Interval::Auto, *interval));
+            let limits = [merged.snapshot_rate_limit, other.snapshot_rate_limit];
+            merged.snapshot_rate_limit = limits.into_iter().flatten().min();
             if other.copy == merged.copy {
                 merged.copy_retention_seconds = merged
                     .copy_retention_seconds
@@ -159,6 +172,20 @@ impl Settings {
                 period("--copy-retention", self.copy_retention_seconds),
             ),
             (None, flag("--keep-timezone", self.timezone.clone())),
+            (
+                None,
+                flag(
+                    "snapshot-interval =",
+                    self.snapshot_interval.map(String::from),
+                ),
+            ),
+            (
+                None,
+                flag(
+                    "snapshot-rate-limit =",
+                    self.snapshot_rate_limit.map(size::bytes),
+                ),
+            ),
         ];
         for (unit, count) in Unit::ALL.into_iter().zip(self.keep) {
             flags.push((
@@ -210,6 +237,28 @@ mod tests {
                     reported.contains("--retention"),
                     periods.is_some_and(|(a, b)| a != b)
                 );
+            }
+        }
+    }
+
+    #[test]
+    fn the_most_frequent_snapshots_and_the_lowest_rate_apply_in_any_order() {
+        let settings = |interval: Option<&str>, snapshot_rate_limit| Settings {
+            snapshot_interval: interval.map(|text| text.to_owned().try_into().unwrap()),
+            snapshot_rate_limit,
+            ..Settings::default()
+        };
+        for (first, second, applied) in [
+            (None, Some("auto"), "auto"),
+            (None, Some("6h"), "6h"),
+            (Some("auto"), Some("3d"), "3d"),
+            (Some("1d"), Some("6h"), "6h"),
+        ] {
+            let both = [settings(first, Some(5)), settings(second, Some(3))];
+            for (own, other) in [(0, 1), (1, 0)] {
+                let (merged, report) = both[own].merge(&both[other..=other]);
+                assert_eq!(merged, settings(Some(applied), Some(3)));
+                assert_eq!(report.conflicts.len(), 1 + usize::from(first.is_some()));
             }
         }
     }

@@ -12,6 +12,9 @@ const METADATA_LIMIT: Duration = Duration::from_secs(3600);
 /// The time limit of a job that reads data. It includes the wait for other such jobs.
 const DATA_LIMIT: Duration = Duration::from_secs(12 * 3600);
 
+/// The time limit of a job whose work grows with the cluster, and is sized for a day.
+const SHARED_LIMIT: Duration = Duration::from_secs(24 * 3600);
+
 /// A background job.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Upkeep {
@@ -25,6 +28,12 @@ pub(super) enum Upkeep {
     Audit,
     /// Test restores.
     Verification,
+    /// The daily check of a share of the keys.
+    Rotation,
+    /// The first read of new log files.
+    LogReadBack,
+    /// The weekly read of the retained files.
+    ReadBack,
     /// The verification of the long-term states.
     LongTerm,
     /// The search for gaps.
@@ -70,10 +79,13 @@ impl Upkeep {
             Upkeep::Copy => ("copy", DATA_LIMIT),
             Upkeep::Audit => (AUDIT_JOB, audit_pin::LIFETIME),
             Upkeep::Verification => (VERIFICATION_JOB, DATA_LIMIT),
+            Upkeep::Rotation => ("rotation", SHARED_LIMIT),
+            Upkeep::LogReadBack => ("log_read_back", DATA_LIMIT),
+            Upkeep::ReadBack => ("read_back", SHARED_LIMIT),
             Upkeep::LongTerm => ("long_term", DATA_LIMIT),
             Upkeep::Completeness => (COMPLETENESS_JOB, DATA_LIMIT),
             Upkeep::Snapshots => ("snapshots", DATA_LIMIT),
-            Upkeep::Summaries => ("summaries", DATA_LIMIT),
+            Upkeep::Summaries => ("summaries", SHARED_LIMIT),
             Upkeep::Sorting => ("sorting", DATA_LIMIT),
             Upkeep::Index => ("index", METADATA_LIMIT),
             Upkeep::BrBackups => ("br_backups", METADATA_LIMIT),

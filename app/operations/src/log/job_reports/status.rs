@@ -139,6 +139,9 @@ pub struct JobSettings {
     /// Where the settings of these processes differ, and which apply.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub conflicts: Vec<String>,
+    /// The `snapshot-rate-limit`, in bytes a second for each store.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub snapshot_rate_limit: Option<u64>,
 }
 
 /// A setting that starts a job.

@@ -139,7 +139,7 @@ impl Retention {
             reader.record(timeline, time::local_now()).await?;
         }
         for snapshot in promises.unaudited {
-            let auditing = audit::audit(timeline, &self.history.facts, snapshot, &temp_dir, true);
+            let auditing = audit::audit(timeline, &self.history.facts, snapshot, &temp_dir);
             is_outdated |= match Box::pin(auditing).await? {
                 Outcome::Differs(_) => true,
                 Outcome::Confirmed => timeline

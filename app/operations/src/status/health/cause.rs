@@ -100,6 +100,8 @@ pub enum Cause<'a> {
     Unproven(&'a Defect),
     /// Only BR restores the latest state exactly, because a DDL statement has run since the last snapshot.
     OnlyBr,
+    /// A restore of the latest state needs SQL that rebuilds indexes.
+    IndexRepair,
     /// The full backups of BR need attention.
     BrBackups(&'a BrWindow),
     /// The last verification failed.
@@ -176,6 +178,7 @@ impl Cause<'_> {
             Cause::DamagedStates { .. } | Cause::UnreadableStates(_) => ("long_term", Warning),
             Cause::Difference(_) => ("difference", Warning),
             Cause::JobOverdue(_) => ("job_overdue", Warning),
+            Cause::IndexRepair => ("index_repair", Warning),
             Cause::OnlyBr => ("only_br", Warning),
             Cause::BrBackups(_) => ("br_backups", Warning),
             Cause::Conflict(_) => ("settings", Warning),
@@ -222,6 +225,7 @@ impl Cause<'_> {
             | Cause::Unproven(_)
             | Cause::EarlierLoss => "proof",
             Cause::VerificationFailed(_) => "verification",
+            Cause::IndexRepair => "indexes",
             Cause::OnlyBr | Cause::BrBackups(_) => "br",
             Cause::DamagedStates { .. } | Cause::UnreadableStates(_) => "long-term states",
             Cause::Conflict(_) => "settings",
@@ -312,6 +316,7 @@ impl Cause<'_> {
                 Some(_) => "fix the cause; `serve` retries the job".into(),
                 None => "see the log of `serve`, and check the storage; if the job makes no progress, restart `serve`".into(),
             },
+            Cause::IndexRepair => advice!["run the SQL that a restore prints, or take a snapshot: ", NextCommand::snapshot_create()],
             Cause::OnlyBr => "restore SQL data with `br`, or wait for the next snapshot".into(),
             Cause::BrBackups(br) => br.action.as_ref().map(with_archive).unwrap_or_default(),
             Cause::Unsafe(hazard) => Advice::from(&*hazard.action),
@@ -421,6 +426,7 @@ impl fmt::Display for Cause<'_> {
             Cause::EarlierLoss => {
                 f.write_str("objects that earlier points in time need are missing or damaged")
             }
+            Cause::IndexRepair => f.write_str("TiDB has built indexes since the last snapshot, so a restore of the latest state is not verified, and prints SQL for those that still exist"),
             Cause::OnlyBr => {
                 f.write_str("after a DDL statement, only BR restores the latest state exactly")
             }

@@ -124,6 +124,9 @@ fn assess_archive<'a>(task: &'a TaskFacts<'a>, causes: &mut Vec<Cause<'a>>) {
         {
             Some(Cause::OnlyBr)
         }
+        (_, Some(defect)) if defect.grade == Grade::Inexact && archive.needs_index_repair => {
+            Some(Cause::IndexRepair)
+        }
         (_, Some(defect)) if defect.grade == Grade::Inexact => Some(Cause::Inexact(defect)),
         (_, Some(defect)) if task.needs_first_snapshot && !window.has_lost_the_end() => {
             Some(Cause::NoSnapshot(defect))

@@ -22,6 +22,8 @@ fn object(change: impl FnOnce(&mut ProtectedCluster)) -> ProtectedCluster {
         keep_yearly: None,
         keep_timezone: None,
         snapshot_interval: None,
+        snapshot_rate_limit: None,
+        job_workers: None,
         base_make_after: None,
         br_backups: None,
         sort_log: false,
@@ -365,6 +367,30 @@ fn sidecars_with_tls_need_a_certificate_for_their_names() {
     let plan = planned(&encrypted, &by_tikv);
     assert_eq!((applied(&plan).len(), plan.service.clone()), (2, None));
     assert!(args(&plan, "Job").contains("--ca /etc/tikv-pitr-tls/ca.crt"));
+}
+
+#[test]
+fn job_workers_are_more_pods_without_a_schedule_of_their_own() {
+    let large = |retention: &str| {
+        object(|object| {
+            object.spec.retention = Some(retention.to_owned());
+            object.spec.snapshot_interval = Some("auto".to_owned());
+            object.spec.snapshot_rate_limit = Some("64MiB".to_owned());
+            object.spec.job_workers = Some(8);
+        })
+    };
+    let found = facts(LogWriter::TiKV, Some(log()), JobState::Succeeded(json!({})));
+    let plan = planned(&large("7d"), &found);
+    let [coordinator, workers] = [0, 1].map(|position| plan.apply[position].to_string());
+
+    assert!(coordinator.contains(r#"snapshot-interval = \"auto\""#));
+    assert!(coordinator.contains(r#"snapshot-rate-limit = \"64MiB\""#));
+    assert_eq!(applied(&plan)[1], "Deployment main-job-workers");
+    assert_eq!(plan.apply[1]["spec"]["replicas"], 8);
+    assert!(workers.contains("coordinator = false") && !workers.contains("snapshot-"));
+
+    let short = planned(&large("3d"), &found).apply[0].to_string();
+    assert!(short.contains(r#"snapshot-interval = \"3d\""#), "{short}");
 }
 
 #[test]

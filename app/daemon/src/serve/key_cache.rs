@@ -9,15 +9,14 @@ use pitr_proto::mvccpb::KeyValue;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-/// A silent watch may be broken, so the keys are listed again after this time for each of them.
-const RELIST_INTERVAL_PER_KEY: Duration = Duration::from_secs(10);
-
 pub(super) type CachedKeys = Vec<KeyValue>;
 
-/// Updates `cache` until the future is dropped. While PD does not answer, the cache stays as it is.
+/// Updates `cache` until the future is dropped. While PD does not answer, the cache stays as it is. A silent watch may be broken, so
+/// the keys are listed again after `relist_per_key` for each of them.
 pub(super) async fn follow(
     etcd: &Arc<EtcdClient>,
     prefix: &'static str,
+    relist_per_key: Duration,
     cache: watch::Sender<CachedKeys>,
 ) {
     let mut keys = WatchedKeys::new(etcd.clone(), prefix);
@@ -32,7 +31,7 @@ pub(super) async fn follow(
 
         while keys.is_watching() {
             let count = cache.borrow().len().max(1) as u32;
-            let limit = RELIST_INTERVAL_PER_KEY * count;
+            let limit = relist_per_key * count;
             if timeout(limit, keys.changed()).await.is_err() {
                 break;
             }

@@ -1,0 +1,117 @@
+//! The step of the snapshot job that records which ingests are [index builds](index_builds), and so need no snapshot.
+
+use pitr_failure::{Exit, Failure};
+use pitr_format::Ts;
+use pitr_format::catalog::Catalog;
+use pitr_foundation::time;
+use pitr_operations::snapshot::request::REPEATED_SNAPSHOT_INTERVAL;
+use pitr_timeline::holds::STANDBY_PIN_PREFIX;
+use pitr_timeline::tidb::index_builds::{self, MAX_DELAY};
+
+use crate::host::{change_catalog, on_timeline};
+use crate::{Host, Load};
+
+/// The state of the ingests and schema changes since the newest snapshot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Review {
+    /// The catalog has the result, and so the usual rules for snapshots apply.
+    Done,
+    /// The log does not reach the newest ones yet.
+    Pending,
+    /// None of the new ones could be examined yet, so they still count as defects. This lasts for at most an hour.
+    Waiting,
+}
+
+/// Examines the changes that the log has reached.
+pub(crate) async fn review(
+    host: &impl Host,
+    catalog: &Catalog,
+    is_by_need: bool,
+) -> Result<Review, Failure> {
+    let known = catalog.upkeep.index_builds_until;
+    // A standby gets ingested keys only from a snapshot.
+    if !is_by_need
+        || catalog
+            .holds
+            .iter()
+            .any(|pin| pin.name.starts_with(STANDBY_PIN_PREFIX))
+    {
+        return record(host, known, Ts::ZERO).await.map(|()| Review::Done);
+    }
+    let newest = catalog
+        .snapshots
+        .iter()
+        .rfind(|entry| entry.list_digest.is_some())
+        .map_or(Ts::ZERO, |entry| entry.at);
+    if catalog
+        .unlogged
+        .iter()
+        .all(|change| change.to <= known.max(newest))
+    {
+        return Ok(Review::Done);
+    }
+
+    let (logged, later): (Vec<_>, Vec<_>) = on_timeline(host, Load::Metadata, async |timeline| {
+        let facts = timeline.inventory(Some(Ts::MAX)).await?.facts;
+        Ok(index_builds::candidates(&facts)
+            .into_iter()
+            .cloned()
+            .partition(|gap| Some(gap.up_to) <= facts.log_end))
+    })
+    .await?;
+    let (now, until) = (host.now().await?, logged.iter().map(|gap| gap.up_to).max());
+    // The load of an index build can delay the log.
+    let mut is_explained = later
+        .iter()
+        .all(|gap| time::lag(now, gap.up_to) < REPEATED_SNAPSHOT_INTERVAL);
+    if is_explained && until > Some(known) {
+        let mut new = logged.iter().filter(|gap| gap.up_to > known);
+        let may_retry = new.all(|gap| time::lag(now, gap.up_to) < MAX_DELAY);
+        let storage = host.open_archive()?;
+        // Another job may have the turn for hours.
+        let explaining = host.execute(Load::Help, async move |workspace| {
+            Box::pin(index_builds::explain(
+                workspace.timeline(storage).await?,
+                &logged,
+                &workspace.temp_dir,
+            ))
+            .await
+        });
+        is_explained = match explaining.await {
+            Ok(is_explained) => is_explained,
+            // One failed request is no reason to read the whole cluster.
+            Err(failure) if may_retry && failure.exit() == Exit::TryAgain => {
+                return Ok(Review::Waiting);
+            }
+            Err(failure) => {
+                tracing::warn!(
+                    reason = failure.one_line(),
+                    "the DDL jobs of TiDB cannot be read, so a snapshot is taken"
+                );
+                false
+            }
+        };
+    }
+
+    record(
+        host,
+        known,
+        until.filter(|_| is_explained).unwrap_or_default(),
+    )
+    .await?;
+    Ok(match until {
+        _ if !is_explained || later.is_empty() => Review::Done,
+        Some(_) => Review::Pending,
+        None => Review::Waiting,
+    })
+}
+
+async fn record(host: &impl Host, known: Ts, until: Ts) -> Result<(), Failure> {
+    if until != known {
+        change_catalog(host, move |catalog| {
+            catalog.upkeep.index_builds_until = until
+        })
+        .await?;
+    }
+    Ok(())
+}

@@ -1,0 +1,210 @@
+//! Reads new log files within a day, and every retained file within a week, unless another job has.
+
+use std::time::Duration;
+
+use pitr_failure::{Code, Failure};
+use pitr_format::Ts;
+use pitr_foundation::time;
+use pitr_operations::verification::audit;
+use pitr_operations::verification::read_back::{Found, LogPart, SnapshotPart};
+use pitr_timeline::Timeline;
+use pitr_timeline::check_ages::{self, REREAD_AGE};
+
+use crate::host::{change_catalog, on_timeline, read_catalog};
+use crate::parts::{self, Part};
+use crate::{CHECK_INTERVAL, Host, Job, Load, Routine};
+
+/// New flushes are read up to a multiple of this, so that a restarted job finds its finished parts.
+const LOG_STEP_MS: u64 = 12 * 3600 * 1000;
+/// A flush is dated before its upload.
+const UPLOAD_MS: u64 = 3600 * 1000;
+const WEEK: Duration = Duration::from_secs(7 * 24 * 3600);
+/// How long an overdue snapshot is left to the audit or to the truncation that is about to deal with it.
+const GRACE: Duration = Duration::from_secs(24 * 3600);
+
+/// There are two of these jobs, so that new files do not wait for a large snapshot.
+pub struct ReadBack {
+    routine: Routine,
+    is_of_new_log: bool,
+}
+
+impl ReadBack {
+    /// Reads the log that was written since its last run.
+    pub fn of_new_log(routine: Routine) -> Self {
+        ReadBack {
+            routine,
+            is_of_new_log: true,
+        }
+    }
+
+    /// Reads the older log and the snapshots.
+    pub fn of_retained_files(routine: Routine) -> Self {
+        ReadBack {
+            routine,
+            is_of_new_log: false,
+        }
+    }
+}
+
+impl<H: Host> Job<H> for ReadBack {
+    const FAILURE: &'static str = "stored files were not read back";
+
+    fn pause(&self) -> Duration {
+        CHECK_INTERVAL
+    }
+
+    async fn run(&mut self, host: &H) -> Result<(), Failure> {
+        let (catalog, now) = (read_catalog(host).await?, host.now().await?);
+        let Some(start) = catalog
+            .start
+            .as_ref()
+            .filter(|_| self.routine.cadence(&catalog).reads_back)
+        else {
+            return Ok(());
+        };
+        let upkeep = &catalog.upkeep;
+        let until = Ts::compose(
+            now.earlier(UPLOAD_MS).physical_ms() / LOG_STEP_MS * LOG_STEP_MS,
+            0,
+        );
+        if self.is_of_new_log {
+            // Anything older is left to the other job.
+            let after = upkeep
+                .log_read_until
+                .max(until.earlier(WEEK.as_millis() as u64));
+            if after.max(start.start_ts) < until {
+                read_log(host, "log_read_back", (after, until)).await?;
+                change_catalog(host, move |catalog| catalog.upkeep.log_read_until = until).await?;
+            }
+            return Ok(());
+        }
+
+        let read_at = upkeep
+            .log_read_at
+            .max(start.start_ts)
+            .max(catalog.truncated_to);
+        if time::lag(now, read_at) >= REREAD_AGE {
+            let began = read_log(host, "read_back", (Ts::ZERO, until)).await?;
+            change_catalog(host, move |catalog| {
+                catalog.upkeep.log_read_at = began.min(until)
+            })
+            .await?;
+        }
+        let retention = self.routine.retention;
+        if catalog
+            .snapshots
+            .iter()
+            .all(|entry| time::lag(now, entry.at) < REREAD_AGE)
+        {
+            return Ok(());
+        }
+        for folder in on_timeline(host, Load::Metadata, move |timeline| {
+            due_snapshots(timeline, now, retention)
+        })
+        .await?
+        {
+            match read_snapshot(host, "read_back", &folder).await {
+                // It was deleted meanwhile.
+                Err(failure) if failure.code == Code::NoBackupMeta => {}
+                found => report(host, found?),
+            }
+        }
+        Ok(())
+    }
+}
+
+async fn due_snapshots(
+    timeline: Timeline,
+    now: Ts,
+    retention: Option<Duration>,
+) -> Result<Vec<String>, Failure> {
+    let (catalog, inventory) = (
+        timeline.archive().catalog(),
+        timeline.inventory(None).await?,
+    );
+    let audited = audit::next_pair(catalog, &inventory.facts).map(|(previous, _)| previous);
+    let mut due = Vec::new();
+    for snapshot in inventory
+        .usable()
+        .filter(|snapshot| catalog.snapshot(&snapshot.folder).is_some())
+    {
+        let read = check_ages::last_read(catalog, snapshot);
+        // No retained time needs it any more when its week ends.
+        let expires = inventory
+            .usable()
+            .find(|next| next.at > snapshot.at)
+            .zip(retention)
+            .is_some_and(|(next, period)| {
+                period + time::lag(next.at, read) <= WEEK + time::lag(read, next.at)
+                    && catalog.holds.iter().all(|pin| pin.at >= next.at)
+            });
+        let max_age = if expires || audited == Some(snapshot.at) {
+            WEEK + GRACE
+        } else {
+            REREAD_AGE
+        };
+        if time::lag(now, read) >= max_age {
+            due.push(snapshot.folder.clone());
+        }
+    }
+    Ok(due)
+}
+
+/// Returns when the first flush was read.
+async fn read_log(host: &impl Host, job: &'static str, times: (Ts, Ts)) -> Result<Ts, Failure> {
+    let work = on_timeline(host, Load::Metadata, async move |timeline| {
+        LogPart::divide(&timeline, times).await
+    })
+    .await?;
+    let (found, began) =
+        parts::complete(host, job, work.into_iter().map(Part::ReadLog).collect()).await?;
+    found.into_iter().for_each(|found| report(host, found));
+    Ok(began)
+}
+
+/// Reads all files of the snapshot in a folder, and records that.
+pub(crate) async fn read_snapshot(
+    host: &impl Host,
+    job: &'static str,
+    folder: &str,
+) -> Result<Found, Failure> {
+    let (own, min_bytes) = (folder.to_owned(), host.min_part_bytes());
+    let work = on_timeline(host, Load::Metadata, async move |timeline| {
+        SnapshotPart::divide(&timeline, &own, min_bytes).await
+    })
+    .await?;
+    let (found, began) = parts::complete::<Found>(
+        host,
+        job,
+        work.into_iter().map(Part::ReadSnapshot).collect(),
+    )
+    .await?;
+    if let Some(damage) = found.into_iter().flatten().next() {
+        return Ok(Some(damage));
+    }
+
+    let folder = folder.to_owned();
+    match change_catalog(host, move |catalog| {
+        check_ages::put_read(catalog, &folder, began)
+    })
+    .await
+    {
+        // The truncation that waits for this result is what makes room.
+        Err(failure) if failure.code == Code::StorageFull && job == crate::retention::NAME => {
+            Ok(None)
+        }
+        recorded => recorded.map(|()| None),
+    }
+}
+
+/// Damage is a result, not a failure of the job: the catalog records it until it is repaired.
+fn report(host: &impl Host, found: Found) {
+    if let Some((object, reason)) = found {
+        tracing::warn!(
+            task = host.task_name(),
+            object,
+            reason,
+            "a stored file is damaged"
+        );
+    }
+}

@@ -1,0 +1,174 @@
+//! The part of `check` that predicts whether snapshots and checks can keep up. PD knows the size of the data before the first snapshot.
+
+use std::time::Duration;
+
+use pitr_cluster::tasks::Task;
+use pitr_failure::Failure;
+use pitr_format::EncodedRange;
+use pitr_foundation::cluster::{Cluster, tidb};
+use pitr_foundation::{size, time};
+use pitr_restore::ledger::shared;
+use pitr_timeline::daily_work::{Amounts, DEFAULT_CADENCE, DailyWork};
+
+use crate::log::status::TaskReport;
+use crate::preflight::report::{Report, Verdict};
+use crate::snapshot::backup::estimate::Estimate;
+use crate::snapshot::due::GIVE_UP;
+
+/// The default of JuiceFS, which is assumed until GC has run.
+const DEFAULT_HISTORY: Duration = Duration::from_secs(3 * 3600);
+
+/// `rate_limit` replaces the `snapshot-rate-limit` of the running processes.
+pub(super) async fn check(
+    report: &mut Report,
+    cluster: &Cluster,
+    (tasks, reports): (&[Task], &[TaskReport]),
+    rate_limit: Option<u64>,
+) -> Result<(), Failure> {
+    let mut needed = 0;
+    for task in tasks {
+        let Some(status) = reports
+            .iter()
+            .find(|status| status.name == task.name && !status.is_finished())
+        else {
+            continue;
+        };
+        let Some(data) = Estimate::of(cluster, &EncodedRange::of_user_keys(&task.ranges)).await
+        else {
+            continue;
+        };
+        let settings = status.job_reports.job_settings.as_ref();
+        check_rate(
+            report,
+            cluster,
+            &data,
+            rate_limit.or(settings.and_then(|it| it.snapshot_rate_limit)),
+        )
+        .await?;
+        // Small tasks share the one processor that every `serve` has.
+        needed += Some(processors(status, data.bytes))
+            .filter(|count| *count > 1)
+            .unwrap_or(0);
+    }
+    if tasks.is_empty()
+        && let Some(data) = Estimate::of(cluster, &[EncodedRange::ALL]).await
+    {
+        check_rate(report, cluster, &data, rate_limit).await?;
+    }
+    if needed > 0 {
+        report_processors(
+            report,
+            needed,
+            shared::offered_percent(&cluster.etcd).await?,
+        );
+    }
+    Ok(())
+}
+
+fn processors(task: &TaskReport, data_bytes: u64) -> u64 {
+    let (cadence, snapshot_bytes) = task.archive.workload.unwrap_or((DEFAULT_CADENCE, 0));
+    let cost = task.archive.cost.as_ref();
+    let amounts = Amounts {
+        data_bytes,
+        snapshot_bytes: if snapshot_bytes == 0 {
+            data_bytes
+        } else {
+            snapshot_bytes
+        },
+        log_bytes: cost.map_or(0, |cost| cost.monthly.log_bytes / 30),
+        stored_bytes: cost.map_or(0, |cost| {
+            cost.stored_bytes.log + cost.stored_bytes.snapshots
+        }),
+        ..Amounts::default()
+    };
+    // A cluster that was nearly empty at its last snapshot has most of its data in the log.
+    let amounts = Amounts {
+        snapshot_bytes: amounts.snapshot_bytes.max(amounts.log_bytes),
+        ..amounts
+    };
+    DailyWork::predict(&cadence, &amounts).processors
+}
+
+fn report_processors(report: &mut Report, needed: u64, offered_percent: u64) {
+    let found = format!(
+        "the checks need about {needed} processors, and `serve` offers {}",
+        offered_percent as f64 / 100.0
+    );
+    if offered_percent >= needed * 100 {
+        return report.add("processors", found);
+    }
+    let action =
+        "raise `job-cpu-limit`, or run more processes with that setting and `coordinator = false`";
+    report.mend(
+        "processors",
+        Verdict::Warn,
+        format!("{found}, so they may fall behind"),
+        action,
+    );
+}
+
+async fn check_rate(
+    report: &mut Report,
+    cluster: &Cluster,
+    data: &Estimate,
+    limit: Option<u64>,
+) -> Result<(), Failure> {
+    let Some(takes) = limit.and_then(|limit| data.takes(limit)) else {
+        return Ok(());
+    };
+    let safe_point = cluster.pd.gc_safe_point().await?;
+    let history = if safe_point.is_zero() {
+        DEFAULT_HISTORY
+    } else {
+        time::lag(cluster.now().await?, safe_point)
+    };
+    let show =
+        |duration: Duration| humantime::format_duration(Duration::from_secs(duration.as_secs()));
+    let found = format!(
+        "a snapshot takes up to {} at `snapshot-rate-limit`",
+        show(takes)
+    );
+    if takes <= history.min(GIVE_UP) {
+        report.add("snapshot rate", found);
+        return Ok(());
+    }
+
+    let effect = if takes > GIVE_UP {
+        "one that is interrupted after a day begins anew"
+    } else if tidb::schema(cluster).await.is_some() {
+        "GC waits for it, and old versions accumulate"
+    } else {
+        "it fails if a client ignores GC safepoints, as JuiceFS does"
+    };
+    let rate = data
+        .largest_store
+        .div_ceil(history.min(GIVE_UP).as_secs().max(1));
+    let action = format!(
+        "raise `snapshot-rate-limit` above {}, or lengthen the GC history",
+        size::bytes(rate)
+    );
+    report.mend(
+        "snapshot rate",
+        Verdict::Warn,
+        format!("{found}, and the GC history is {}: {effect}", show(history)),
+        action,
+    );
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn too_few_processors_are_a_warning_that_names_the_needed_number() {
+        for (offered, is_warning) in [(0, true), (3275, true), (3300, false)] {
+            let mut report = Report::default();
+            report_processors(&mut report, 33, offered);
+
+            let text = serde_json::to_string(&report).unwrap();
+            assert!(text.contains("about 33 processors"), "{text}");
+            assert_eq!(text.contains("job-cpu-limit"), is_warning, "{text}");
+        }
+    }
+}
