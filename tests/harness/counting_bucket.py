@@ -58,9 +58,15 @@ class CountingBucket(http.server.ThreadingHTTPServer):
         # Bytes a second at which each client reads data files, over all its connections; 0: no limit.
         self.read_rate = 0.0
         self.busy_until: dict[str, float] = {}
+        # The total size beyond which writes fail.
+        self.quota: int | None = None
+        # The clients whose reads of snapshot files hang, and those that have met this.
+        self.held: set[str] = set()
+        self.waiting: set[str] = set()
         threading.Thread(target=self.serve_forever, daemon=True).start()
 
     def close(self) -> None:
+        self.held.clear()
         self.shutdown()
         self.server_close()
 
@@ -72,6 +78,15 @@ class CountingBucket(http.server.ThreadingHTTPServer):
     def delete(self, path: str) -> None:
         with self.lock:
             self.objects.pop(f"archive/{path}", None)
+
+    def replace(self, path: str, data: bytes) -> None:
+        with self.lock:
+            self.objects[f"archive/{path}"] = Object(data)
+
+    def hold(self, client: str) -> None:
+        while client in self.held:
+            self.waiting.add(client)
+            time.sleep(0.05)
 
     def client_at(self, port: int) -> str:
         """The client that has connected from this port, or "other"."""
@@ -115,6 +130,8 @@ class Handler(http.server.BaseHTTPRequestHandler):
         body = self.rfile.read(length)
         if len(body) < length:
             raise ConnectionAbortedError
+        if self.command == "GET" and key.endswith(".sst"):
+            bucket.hold(self.client)
         with bucket.lock:
             bucket.counts.update({"requests": 1, f"written {kind_of(key)}": length})
             response = self.respond(key, dict(urllib.parse.parse_qsl(url.query, keep_blank_values=True)), body)
@@ -176,6 +193,8 @@ class Handler(http.server.BaseHTTPRequestHandler):
         etag = current.etag if current else None
         if (current and "if-none-match" in self.headers) or self.headers.get("if-match", etag) != etag:
             return error(412, "PreconditionFailed")
+        if self.server.quota is not None and sum(len(it.data) for it in self.server.objects.values()) + len(data) > self.server.quota:
+            return error(507, "XMinioStorageFull")
         stored = self.server.objects[key] = Object(data)
         body = f"<Result><ETag>{stored.etag}</ETag></Result>" if self.command == "POST" else ""
         return Response(200, body.encode(), {"etag": stored.etag})

@@ -50,6 +50,16 @@ def name(text: str) -> Record:
     return {"O": text, "L": text.lower()}
 
 
+def commit_unlogged(client: TxnClient, pairs: dict[bytes, bytes]) -> None:
+    """Writes keys of one region past the log."""
+    keys, start = list(pairs), client.now()
+    must(client.call(
+        "KvPrewrite", keys[0], mutations=[new("kvrpcpb.Mutation", op=PUT, key=key, value=value) for key, value in pairs.items()],
+        primary_lock=keys[0], start_version=start, lock_ttl=ANSWER_SECONDS * 1000, context=new("kvrpcpb.Context", txn_source=UNLOGGED_SOURCE),
+    ))
+    must(client.call("KvCommit", keys[0], keys=keys, start_version=start, commit_version=client.now()))
+
+
 class IngestCounter(http.server.ThreadingHTTPServer):
     """Adds TiKV's counter of ingests to the metrics of a playground with one store. Create it before the playground starts."""
 
@@ -115,12 +125,7 @@ class Tidb:
 
     def ingest(self, pairs: dict[bytes, bytes]) -> None:
         """Writes keys of one region past the log, and counts an ingest. Outside a job, this is an unregistered import."""
-        keys, start = list(pairs), self.client.now()
-        must(self.client.call(
-            "KvPrewrite", keys[0], mutations=[new("kvrpcpb.Mutation", op=PUT, key=key, value=value) for key, value in pairs.items()],
-            primary_lock=keys[0], start_version=start, lock_ttl=ANSWER_SECONDS * 1000, context=new("kvrpcpb.Context", txn_source=UNLOGGED_SOURCE),
-        ))
-        must(self.client.call("KvCommit", keys[0], keys=keys, start_version=start, commit_version=self.client.now()))
+        commit_unlogged(self.client, pairs)
         self.counter.ingests += 1
 
     def begin_add_index(self, table: int, rows: Iterable[int]) -> Record:

@@ -20,6 +20,7 @@ SLOW = (
     "archive meta_index::tests::opening_a_log_of_many_small_flushes",
     "archive meta_index::tests::recent::",
     "test_long_term_states Space.",
+    "test_daily_work ",
     # Every fault, at every step or for every command.
     "sidecar agreement::",
     "sidecar faults::",

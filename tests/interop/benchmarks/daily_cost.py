@@ -13,10 +13,10 @@ import time
 
 from harness.counting_bucket import kind_of
 from harness.months import DAY_SECONDS
+from harness.protected_cluster import CONFIRMED, RETENTION_DAYS, SMALL_STEP, TABLE, TAKEN, Programs, ProtectedCluster
 from harness.tidb_imitation import Tidb, index_key
 from harness.workplace import TARGET, say
 from interop.benchmarks import daily_processes
-from interop.benchmarks.daily_cluster import CONFIRMED, RETENTION_DAYS, SMALL_STEP, TABLE, TAKEN, ProtectedCluster
 from interop.launchers.tikv_stores import processor_seconds
 
 CASES = "appended", "scattered", "idle", "tidb", "copy", "processes"
@@ -24,17 +24,17 @@ ROW_BYTES = 1000
 DAILY_SHARE = 0.01
 STEPS_A_DAY, INDEXES_A_DAY = 4, 10
 INDEXED_TABLE = TABLE + 1
-# For the summary and the audit, and then for retention.
-STEPS_AFTER_SNAPSHOT = SMALL_STEP, SMALL_STEP, 3600
+# For the summary and the audit, and then for retention, which would read the snapshot again after a longer step.
+STEPS_AFTER_SNAPSHOT = SMALL_STEP, SMALL_STEP, SMALL_STEP, 3600, 3600
 Figures = collections.defaultdict[str, float]
 
 
 class Days:
     """The cases `tidb` and `copy` have the changes of `scattered`."""
 
-    def __init__(self, it: ProtectedCluster, case: str) -> None:
-        self.it, self.case = it, case
-        it.load(int(it.args.mb * 1e6 / ROW_BYTES), it.args.regions, ROW_BYTES, ROW_BYTES)
+    def __init__(self, it: ProtectedCluster, case: str, args: argparse.Namespace) -> None:
+        self.it, self.case, self.days = it, case, args.days
+        it.load(int(args.mb * 1e6 / ROW_BYTES), args.regions, ROW_BYTES, ROW_BYTES)
         self.first_rows = it.rows
         self.indexed_rows = range(max(1, int(it.rows * DAILY_SHARE)))
         self.tidb = Tidb(it.client, it.counter, [TABLE, INDEXED_TABLE]) if case == "tidb" else None
@@ -102,7 +102,7 @@ class Days:
         return totals
 
     def measure(self) -> None:
-        it, days = self.it, self.it.args.days
+        it, days = self.it, self.days
         # These intervals follow the clock of the machine.
         flags = {
             "copy": ["--copy-to", it.copy.url, "--copy-retention", f"{RETENTION_DAYS}d", "--set=copy.interval=2s"],
@@ -184,11 +184,11 @@ def main(argv: list[str] | None = None) -> None:
         folder = pathlib.Path(tempfile.mkdtemp(prefix=f"tikv-pitr-day-{case}-"))
         say(f"the logs are in {folder}, which remains after a failure")
         with contextlib.ExitStack() as stack:
-            it = ProtectedCluster(stack, folder, args)
+            it = ProtectedCluster(stack, folder, Programs(args.program, args.playground, args.set))
             if case == "processes":
-                daily_processes.measure(it)
+                daily_processes.measure(it, args)
             else:
-                Days(it, case).measure()
+                Days(it, case, args).measure()
         say(f"{case}: the restore equals the source")
         if not args.keep:
             shutil.rmtree(folder)

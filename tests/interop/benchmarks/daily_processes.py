@@ -1,11 +1,12 @@
 """Times the summary and the audit of a snapshot with one process and with several, each with its own slow connection to the storage."""
 
+import argparse
 import dataclasses
 import signal
 import time
 
+from harness.protected_cluster import CONFIRMED, SMALL_STEP, SUMMARIZED, Process, ProtectedCluster
 from harness.workplace import end
-from interop.benchmarks.daily_cluster import CONFIRMED, NO_CPU_LIMIT, SMALL_STEP, SUMMARIZED, Process, ProtectedCluster
 
 REGIONS, ROW_BYTES, RANDOM_BYTES = 64, 32 << 10, 512
 HELPER_START_SECONDS = 5
@@ -22,13 +23,13 @@ class Run:
 
 
 class Team:
-    def __init__(self, it: ProtectedCluster) -> None:
-        self.it = it
+    def __init__(self, it: ProtectedCluster, read_seconds: float) -> None:
+        self.it, self.read_seconds = it, read_seconds
         self.helpers: dict[str, Process] = {}
 
     def start_helpers(self, count: int) -> None:
         missing = [name for number in range(count) if (name := f"serve-{number}") not in self.helpers]
-        self.helpers |= {name: self.it.spawn(name, ["coordinator=false", NO_CPU_LIMIT]) for name in missing}
+        self.helpers |= {name: self.it.start_helper(name) for name in missing}
         time.sleep(HELPER_START_SECONDS if missing else 0)
 
     def kill_a_reader(self) -> bool:
@@ -63,7 +64,7 @@ class Team:
         # Restarts the timers of the jobs, so that none starts before its measurement.
         it.step(SMALL_STEP)
         lines = {job: it.logged(line) for job, (_, line) in JOBS.items()}
-        it.bucket.read_rate = it.snapshot_bytes / it.args.read_seconds
+        it.bucket.read_rate = it.snapshot_bytes / self.read_seconds
         it.take_snapshot()
         for job in JOBS:
             self.start_helpers(processes - 1)
@@ -78,15 +79,15 @@ def show(title: str, run: Run, remark: str = "") -> None:
     print(f"  {title:32} {run.seconds:7.1f} s, {run.bytes_read:11,} bytes read by {run.readers}  {remark}".rstrip(), flush=True)
 
 
-def measure(it: ProtectedCluster) -> None:
-    it.load((it.args.shared_mib << 20) // ROW_BYTES, REGIONS, ROW_BYTES, RANDOM_BYTES)
+def measure(it: ProtectedCluster, args: argparse.Namespace) -> None:
+    it.load((args.shared_mib << 20) // ROW_BYTES, REGIONS, ROW_BYTES, RANDOM_BYTES)
     it.protect()
     for _ in range(2):
         it.step(SMALL_STEP)
     it.wait("the first summary", lambda: it.logged(SUMMARIZED))
-    print(f"processes: a snapshot has {it.snapshot_bytes:,} bytes, which one process reads in {it.args.read_seconds} s", flush=True)
+    print(f"processes: a snapshot has {it.snapshot_bytes:,} bytes, which one process reads in {args.read_seconds} s", flush=True)
 
-    team, count = Team(it), it.args.processes
+    team, count = Team(it, args.read_seconds), args.processes
     alone = team.measure(1)
     for job, run in alone.items():
         show(f"{job}, 1 process", run)

@@ -1,7 +1,7 @@
 """A playground with rows and a manual clock, which `serve` protects in a counting bucket."""
 
-import argparse
 import contextlib
+import dataclasses
 import itertools
 import json
 import os
@@ -22,7 +22,7 @@ from harness.months import day
 from harness.parts import Cluster
 from harness.tidb_imitation import IngestCounter, row_key, row_value
 from harness.txn_client import TxnClient
-from harness.workplace import ANSWER_SECONDS, Failure, Workplace, end, wait_until
+from harness.workplace import ANSWER_SECONDS, TARGET, Failure, Workplace, end, wait_until
 
 TABLE = 100
 RETENTION_DAYS = 7
@@ -50,21 +50,32 @@ def has_busy_thread(process: Process) -> bool:
     return False
 
 
+@dataclasses.dataclass
+class Programs:
+    program: pathlib.Path = TARGET / "tikv-pitr"
+    playground: pathlib.Path = TARGET / "tikv-pitr-playground"
+    # For every `serve`, as KEY=VALUE.
+    settings: list[str] = dataclasses.field(default_factory=list)
+
+
 class ProtectedCluster:
-    def __init__(self, stack: contextlib.ExitStack, folder: pathlib.Path, args: argparse.Namespace) -> None:
+    def __init__(self, stack: contextlib.ExitStack, folder: pathlib.Path, programs: Programs) -> None:
         stack.enter_context(mock.patch.dict(os.environ, AWS_ACCESS_KEY_ID="dummy", AWS_SECRET_ACCESS_KEY="dummy", AWS_EC2_METADATA_DISABLED="true"))
         stack.enter_context(mock.patch.dict(os.environ, XDG_CACHE_HOME=str(folder / "cache")))
-        self.place, self.args, self.random = Workplace(folder), args, random.Random(1)
+        self.place, self.programs, self.random = Workplace(folder), programs, random.Random(1)
         self.bucket, self.copy = (stack.enter_context(contextlib.closing(CountingBucket())) for _ in range(2))
         self.cluster = ManualClockCluster(self.place, "source", day(1, 1))
-        self.cluster.program = args.playground
+        self.cluster.program = programs.playground
         self.counter = stack.enter_context(contextlib.closing(IngestCounter(self.cluster)))
         stack.callback(self.place.stop_all)
         self.client = TxnClient(self.cluster.start().pd)
         # Simulated time since the start.
         self.seconds = 0
+        self.retention_days = RETENTION_DAYS
         # Up to 0.3.0, one process runs all jobs, and test restores follow the clock of the machine.
         self.is_legacy = False
+        # Whether a wait continues after a job has failed.
+        self.expects_errors = False
 
     def load(self, rows: int, regions: int, row_bytes: int, random_bytes: int) -> None:
         self.rows, self.region_rows, self.row_bytes, self.random_bytes = rows, max(1, rows // regions), row_bytes, random_bytes
@@ -92,22 +103,30 @@ class ProtectedCluster:
                 self.client.begin().put_together(keys, values)
 
     def spawn(self, name: str, settings: Iterable[str], *flags: str) -> Process:
-        command = self.args.program, "serve", "--json", "-u", self.cluster.pd, "--status-addr", "127.0.0.1:0", *flags
+        command = self.programs.program, "serve", "--json", "-u", self.cluster.pd, "--status-addr", "127.0.0.1:0", *flags
         temp = self.place.path(f"{name}-temp")
         temp.mkdir(exist_ok=True)
-        options = [f"--set={setting}" for setting in (*settings, *self.args.set)]
+        options = [f"--set={setting}" for setting in (*settings, *self.programs.settings)]
         process: Process = self.place.spawn(name, "env", f"TMPDIR={temp}", *command, *options)
         self.bucket.clients[name] = process.pid
         return process
 
+    def start_serve(self, *flags: str) -> None:
+        flags += "-s", self.bucket.url, "--retention", f"{self.retention_days}d", "--store-address", self.cluster.store
+        self.serve = self.spawn("serve", SETTINGS if self.is_legacy else [*SETTINGS, NO_CPU_LIMIT], *flags)
+
+    def start_helper(self, name: str) -> Process:
+        """Starts a process that only works for the jobs of `serve`."""
+        return self.spawn(name, ["coordinator=false", NO_CPU_LIMIT])
+
     def protect(self, *flags: str) -> None:
         """Returns when the first snapshot is complete."""
-        flags += "-s", self.bucket.url, "--retention", f"{RETENTION_DAYS}d", "--store-address", self.cluster.store
-        self.serve = self.spawn("serve", [*SETTINGS, NO_CPU_LIMIT], *flags)
+        self.start_serve(*flags)
         wait_until("serve starts", ANSWER_SECONDS, lambda: self.serve.poll() is not None or self.bucket.objects)
         if self.serve.poll() is not None and self.logged("job-cpu-limit"):
             self.place.path("serve.log").unlink()
-            self.is_legacy, self.serve = True, self.spawn("serve", SETTINGS, *flags)
+            self.is_legacy = True
+            self.start_serve(*flags)
         self.wait("the first snapshot", lambda: self.logged(TAKEN))
         self.snapshot_bytes = sum(map(len, self.bucket.contents("bases/").values()))
 
@@ -119,7 +138,7 @@ class ProtectedCluster:
             # The warning about a failed job says when it runs again.
             for log in self.place.folder.glob("serve*.log"):
                 for line in log.read_text().splitlines():
-                    if '"ERROR"' in line or '"again_in"' in line:
+                    if not self.expects_errors and ('"ERROR"' in line or '"again_in"' in line):
                         raise Failure(f"{log}: {line}")
             if self.serve.poll() is not None:
                 raise Failure(f"serve exited with {self.serve.returncode}; see {self.place.path('serve.log')}")
@@ -153,7 +172,7 @@ class ProtectedCluster:
         self.wait("idle jobs", lambda: self.is_idle() and checkpoint(self.bucket) >= now)
 
     def json(self, *command: object) -> Any:
-        return json.loads(self.place.run(self.args.program, *command, "--json", timeout=JOB_SECONDS))
+        return json.loads(self.place.run(self.programs.program, *command, "--json", timeout=JOB_SECONDS))
 
     def take_snapshot(self) -> None:
         self.json("snapshot", "create", "-u", self.cluster.pd, "-s", self.bucket.url)
@@ -173,7 +192,7 @@ class ProtectedCluster:
         expected = self.json("verify", "scan", "-u", self.cluster.pd, "--at", at)
         for bucket in buckets:
             target = Cluster(self.place, "target")
-            target.program = self.args.playground
+            target.program = self.programs.playground
             self.json("restore", "point", "-u", target.start().pd, "-s", bucket.url, "--at", at)
             found = self.json("verify", "scan", "-u", target.pd, "--at", at)
             if found["digest"] != expected["digest"]:
