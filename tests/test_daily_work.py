@@ -206,7 +206,7 @@ class Checks(WithCluster):
         # The second region belongs to the fourth share.
         files = {path: data for path, data in it.bucket.contents("bases/").items() if path.endswith("default.sst")}
         region = it.client.ask_pd("GetRegion", region_key=encode_key(row_key(TABLE, it.rows - 1))).region.id
-        ((name, data),) = ((path, data) for path, data in files.items() if path.rpartition("/")[2].startswith(f"{region}_"))
+        name, data = max((path, data) for path, data in files.items() if path.rpartition("/")[2].startswith(f"{region}_"))
         it.bucket.replace(name, data[:5000] + bytes([data[5000] ^ 1]) + data[5001:])
         it.advance(3 * DAY_SECONDS)
 

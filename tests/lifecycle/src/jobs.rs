@@ -144,6 +144,13 @@ impl World {
     /// may date a lost transaction that a comparison with the cluster has found.
     pub(crate) async fn run_audit_job(&mut self) -> Result<(), Violation> {
         self.now_ms += 10 * 60_000;
+        // Two audits that differ in a row make the later log unproven. The laws in `agreement` check that, and the oracle does not know it.
+        let bypasses = self.model.oracle.bypasses.iter();
+        let lost = bypasses.filter(|(bypass, _)| matches!(bypass, Bypass::LostTransaction(_)));
+        if lost.count() > 1 {
+            return Ok(());
+        }
+
         let findings = async || {
             let archive = catalog::open(&self.shared()).await?;
             Ok::<_, Failure>(archive.catalog().findings().to_vec())
@@ -157,12 +164,15 @@ impl World {
             }
 
             let mut found = findings().await?;
-            found.retain(|finding| !known.contains(finding) && !self.has_lost(finding));
+            found.retain(|finding| !known.contains(finding));
             Ok::<_, Failure>(found)
         };
 
         match auditing.await {
-            Ok(found) if found.is_empty() => Ok(()),
+            Ok(found) if found.iter().all(|finding| self.has_lost(finding)) => {
+                self.date_lost_transactions(&found);
+                Ok(())
+            }
             Ok(found) => Invariant::NoFalseAlarm.violated(format!("the audit finds {found:?}")),
             Err(failure) => self.check_failure(&failure),
         }
@@ -175,6 +185,28 @@ impl World {
                 && finding.from <= times.up_to
                 && times.after < finding.to
         })
+    }
+
+    /// From its commit on, and not only from the comparison, the times of an audited loss must be inexact.
+    fn date_lost_transactions(&mut self, audited: &[Finding]) {
+        for position in 0..self.model.oracle.bypasses.len() {
+            let (bypass, _) = self.model.oracle.bypasses[position];
+            let Bypass::LostTransaction(compared) = bypass else {
+                continue;
+            };
+            let is_lost_key = |key: &[u8]| key == bypass.keys()[0].as_bytes();
+            let version = self
+                .model
+                .versions_at(compared)
+                .find(|(key, ..)| is_lost_key(key));
+            if let Some((_, commit, _)) = version
+                && audited
+                    .iter()
+                    .any(|found| found.from < commit && commit <= found.to)
+            {
+                self.model.oracle.bypasses[position].0 = Bypass::LostTransaction(commit);
+            }
+        }
     }
 
     /// `status` reads no meta and lists no log file, so it depends on this job to hear of a loss.
