@@ -15,6 +15,7 @@ use pitr_foundation::cluster::Cluster;
 use pitr_foundation::cluster::rate::{self, Limited};
 use pitr_foundation::juicefs;
 use pitr_restore_worker::restore::{KnownFiles, MemoryLedger, Outcome};
+use pitr_restore_worker::sst::rocks::RocksSstFactory;
 use pitr_restore_worker::{Progress, Report, RestoreOptions};
 use pitr_timeline::plan::RestorePlan;
 use pitr_timeline::{CheckedState, Writing, summary};
@@ -301,6 +302,7 @@ pub(super) fn engine_options(
     rate_limit: u64,
 ) -> RestoreOptions {
     let mut worker = plan.worker_options(temp_dir.to_owned());
+    worker.sst = Arc::new(RocksSstFactory::for_tikv());
     if rate_limit > 0 {
         // What was under way to a region that splits has to be sent again, so that is kept small.
         let batch = worker.batch_bytes.min(rate_limit / 2);

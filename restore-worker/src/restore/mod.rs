@@ -24,6 +24,7 @@ mod room;
 mod schedule;
 mod shares;
 mod summarize;
+mod trimmed_base;
 mod unchanged_files;
 
 use std::path::{Path, PathBuf};
@@ -300,7 +301,7 @@ impl SharedRestore<'_> {
         options: &RestoreOptions,
         dir: &Path,
     ) -> Result<PartitionIndex, RestoreError> {
-        self.assign(self.partitions(options), options, dir).await
+        assign(self.inputs(), self.partitions(options), options, dir).await
     }
 
     /// Like [`SharedRestore::index`], for a ledger that takes only a few partitions. Large files of the snapshot are then read by block,
@@ -311,24 +312,9 @@ impl SharedRestore<'_> {
         dir: &Path,
     ) -> Result<PartitionIndex, RestoreError> {
         let blocks = SnapshotBlocks::open(self.base, options).await;
-        let mut index = self
-            .assign(cut(self.inputs(), self.region_bytes, &blocks), options, dir)
-            .await?;
+        let partitions = cut(self.inputs(), self.region_bytes, &blocks);
+        let mut index = assign(self.inputs(), partitions, options, dir).await?;
         index.blocks = blocks;
-        Ok(index)
-    }
-
-    async fn assign(
-        &self,
-        partitions: Vec<Partition>,
-        options: &RestoreOptions,
-        dir: &Path,
-    ) -> Result<PartitionIndex, RestoreError> {
-        let index = PartitionIndex::assign(partitions, self.inputs(), options, dir).await?;
-        if self.plan.reads.is_unreadable() {
-            let what = "the list of slices cannot be read any more".to_owned();
-            return Err(RestoreError::Worker(what));
-        }
         Ok(index)
     }
 
@@ -373,7 +359,7 @@ impl SharedRestore<'_> {
             return Err(RestoreError::TooLittleMemory { limit });
         }
         let dir = base_files::scratch_of(&options)?;
-        let inputs = self.inputs();
+        let mut inputs = self.inputs();
         let amounts = [
             self.plan.write.plain_bytes,
             self.plan.default.plain_bytes,
@@ -381,17 +367,17 @@ impl SharedRestore<'_> {
         ];
         progress.begin(amounts.into_iter().fold(0, u64::saturating_add));
         let division = Division::of(inputs, &options, self.region_bytes);
-        let made;
+        let (made, trimmed);
         let partitions = match self.index {
             Some(index) => {
                 self.ledger.begin(index.partitions().to_vec()).await?;
                 index
             }
             None => {
+                trimmed = trimmed_base::trim(inputs, division.partition, &options).await;
+                inputs.base = trimmed.as_ref().or(inputs.base);
                 let cut = cut(inputs, division.partition, &SnapshotBlocks::default());
-                made = self
-                    .assign(self.ledger.begin(cut).await?, &options, dir.path())
-                    .await?;
+                made = assign(inputs, self.ledger.begin(cut).await?, &options, dir.path()).await?;
                 &made
             }
         };
@@ -423,6 +409,20 @@ impl SharedRestore<'_> {
         progress.enter(Stage::Done);
         Ok(outcome)
     }
+}
+
+async fn assign(
+    inputs: Inputs<'_>,
+    partitions: Vec<Partition>,
+    options: &RestoreOptions,
+    dir: &Path,
+) -> Result<PartitionIndex, RestoreError> {
+    let index = PartitionIndex::assign(partitions, inputs, options, dir).await?;
+    if inputs.plan.reads.is_unreadable() {
+        let what = "the list of slices cannot be read any more".to_owned();
+        return Err(RestoreError::Worker(what));
+    }
+    Ok(index)
 }
 
 /// Encoded ranges of the target that a restore of `plan` writes to: they must be empty before.

@@ -14,6 +14,8 @@ use crate::engine::EngineOp;
 pub(crate) const FORMAT_VERSION: i32 = 5;
 /// Bytes of a block in files that stay in a storage. TiKV's have as many; smaller ones are compressed less.
 const STORED_BLOCK: usize = 64 << 10;
+/// TiKV's default `block-size`.
+const TIKV_BLOCK: usize = 32 << 10;
 
 /// Writes block based tables, format version 5, CRC-32C checksums, with the properties that TiKV looks for.
 pub struct RocksSstFactory {
@@ -40,6 +42,13 @@ impl RocksSstFactory {
         let mut table = BlockBasedOptions::default();
         table.set_block_size(STORED_BLOCK);
         Self::with_table(table, DBCompressionType::Zstd)
+    }
+
+    /// For files that a TiKV ingests. With blocks like its own, they have a smaller index and are scanned faster.
+    pub fn for_tikv() -> Self {
+        let mut table = BlockBasedOptions::default();
+        table.set_block_size(TIKV_BLOCK);
+        Self::with_table(table, DBCompressionType::Lz4)
     }
 
     /// Writes sorted changes of one column family to a file. Of several changes of one key, the last one counts.

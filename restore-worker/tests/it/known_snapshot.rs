@@ -154,6 +154,16 @@ async fn restore(
     known_files: &KnownFiles,
     versions: Versions,
 ) -> Result<(Outcome, Pairs), RestoreError> {
+    restore_in_regions(archive, snapshot, known_files, versions, 64 << 20).await
+}
+
+async fn restore_in_regions(
+    archive: &Synthetic,
+    snapshot: &Snapshot,
+    known_files: &KnownFiles,
+    versions: Versions,
+    region_bytes: u64,
+) -> Result<(Outcome, Pairs), RestoreError> {
     let (dir, engine, env) = (
         tempfile::tempdir().unwrap(),
         MemoryEngine::default(),
@@ -166,7 +176,7 @@ async fn restore(
         base: Some(&snapshot.base),
         plan: &plan(&archive.open().await, &window).await.unwrap(),
         storage: archive.storage.clone(),
-        region_bytes: 64 << 20,
+        region_bytes,
         versions,
         ledger: &MemoryLedger::default(),
         index: None,
@@ -273,4 +283,34 @@ async fn a_deleted_key_stays_deleted_even_if_its_old_version_is_not_found() {
     let restored = restore(&archive, &snapshot, &snapshot.known, Versions::Newest).await;
     let (_, seen) = restored.unwrap();
     assert_eq!(seen.len(), KEYS - 2 + 1);
+}
+
+#[tokio::test]
+async fn rows_that_were_appended_to_the_region_of_a_file_do_not_cause_it_to_be_read() {
+    const FLUSHES: usize = 40;
+    const ROWS: usize = 400;
+    const VALUE: &str =
+        "appended, appended, appended, appended, appended, appended, appended, appended";
+    for has_hashes in [false, true] {
+        let (mut archive, snapshot) = changed(&table_options(has_hashes)).await;
+        let last = key(KEYS - 1);
+        let next = [&last[..], &[0]].concat();
+        let at_bound = [short(&last, 40, 41, "last"), short(&next, 40, 41, "next")];
+        archive.flush(&at_bound).await;
+        for flush in 0..FLUSHES {
+            let row = |number| short(&key(KEYS + flush * ROWS + number), 40, 41, VALUE);
+            archive.flush(&(0..ROWS).map(row).collect::<Vec<_>>()).await;
+        }
+        let size: u64 = snapshot.base.files.iter().map(|file| file.size).sum();
+
+        let (known, versions) = (&snapshot.known, Versions::Newest);
+        let restoring = restore_in_regions(&archive, &snapshot, known, versions, size * 3 / 4);
+        let (outcome, seen) = restoring.await.unwrap();
+
+        assert_eq!(seen.len(), KEYS + FLUSHES * ROWS);
+        let mut digest = ScanDigest::default();
+        seen.iter().for_each(|(key, value)| digest.add(key, value));
+        assert_eq!(outcome.report.expected_scan, digest);
+        assert_eq!(outcome.report.stored_bytes > size, has_hashes);
+    }
 }
