@@ -7,6 +7,7 @@ use pitr_operations::snapshot::summarizer;
 use pitr_operations::verification::audit::AuditPart;
 use pitr_operations::verification::key_check;
 use pitr_operations::verification::read_back::{LogPart, SnapshotPart};
+use pitr_timeline::ListingCache;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, to_value};
@@ -40,15 +41,21 @@ pub struct Answer {
 }
 
 impl Part {
-    /// Does the work in this process.
-    pub async fn run(self, host: &(impl Host + ?Sized), load: Load) -> Result<Answer, Failure> {
+    /// Does the work in this process. The parts of one job should have the same `listings`.
+    pub async fn run(
+        self,
+        host: &(impl Host + ?Sized),
+        load: Load,
+        listings: ListingCache,
+    ) -> Result<Answer, Failure> {
         let (storage, cluster, began) = (
             host.open_archive()?,
             host.cluster(),
             host.now().await?.get(),
         );
         let working = host.execute(load, async move |workspace| {
-            let (timeline, dir) = (workspace.timeline(storage).await?, &workspace.temp_dir);
+            let (mut timeline, dir) = (workspace.timeline(storage).await?, &workspace.temp_dir);
+            timeline.listing_cache = Some(listings);
             let value = match &self {
                 Part::Summarize(folder, keys) => {
                     to_value(Box::pin(summarizer::read_part(&timeline, folder, keys, dir)).await?)

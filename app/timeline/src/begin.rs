@@ -1,6 +1,6 @@
 //! With what a restore of a log begins: a snapshot, or the log alone.
 
-use pitr_archive::inventory::{Inventory, checkpoint, gaps};
+use pitr_archive::inventory::{checkpoint, gaps};
 use pitr_archive::open::ArchiveInfo;
 use pitr_archive::snapshots::Snapshot;
 use pitr_archive::verdict::{Cause, Facts, Origin};
@@ -86,7 +86,7 @@ pub(super) async fn choose(
     }
     // Which time is the latest depends on the snapshots.
     let query = timeline.query(ranges, preferred.or(when.fixed()).or(Some(Ts::MAX)));
-    let inventory = Inventory::load(archive, &query).await?;
+    let inventory = timeline.load_inventory(&query).await?;
     let restored = resolve(archive, &inventory.facts, when)?;
     let facts = &inventory.facts;
     let newest = inventory.usable().next_back().map(|snapshot| snapshot.at);

@@ -33,6 +33,7 @@ pub mod ingest_notes;
 pub mod last_proof;
 pub mod last_runs;
 pub mod lineage;
+mod listing_cache;
 pub mod meanwhile;
 pub mod no_target;
 pub mod past_log;
@@ -57,7 +58,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use pitr_archive::inventory::{Inventory, Query};
+use pitr_archive::inventory::{Inventory, LastCheck, Query};
 use pitr_archive::open::ArchiveInfo;
 use pitr_archive::plan::KeyIndexLimits;
 use pitr_archive::snapshots::Snapshot;
@@ -74,6 +75,7 @@ pub use pitr_archive::snapshots::head as snapshot_head;
 
 pub use self::begin::{checkpoint_or, latest, resolve};
 pub use self::checked_state::{CheckedState, Warning, Writing};
+pub use self::listing_cache::ListingCache;
 pub use self::request::{
     Begin, KeySelection, LogSource, Policy, RequestedTime, VolumeRename, When,
 };
@@ -89,6 +91,8 @@ pub struct Timeline {
     damage: Arc<Mutex<Vec<DamagedObject>>>,
     /// The file in which proofs cache what they have read of the metas.
     pub completeness_cache: Option<PathBuf>,
+    /// Without it, the snapshots are listed for every inventory.
+    pub listing_cache: Option<ListingCache>,
     /// Where the list of slices waits that has no room in memory; without it, a long log is refused.
     pub temp_dir: Option<PathBuf>,
     /// What reads the files of its snapshots.
@@ -123,6 +127,8 @@ impl Timeline {
         Ok(Timeline {
             archive: now.archive,
             damage: now.damage,
+            // The caller may want to know why an object was missing.
+            listing_cache: None,
             ..self
         })
     }
@@ -139,6 +145,7 @@ impl Timeline {
             ranges: archive.info.logged_ranges().unwrap_or_default(),
             damage: Arc::new(Mutex::new(archive.catalog().damage.clone())),
             completeness_cache: None,
+            listing_cache: None,
             temp_dir: None,
             tables: Tables::rocks(),
             is_read_only: false,
@@ -181,8 +188,18 @@ impl Timeline {
 
     /// Loads the input of the verdict for all keys of the log. With a `time`, it answers only for that and for the latest one.
     pub async fn inventory(&self, time: Option<Ts>) -> Result<Inventory, Failure> {
-        let query = self.query(&self.ranges, time);
-        Ok(Box::pin(Inventory::load(&self.archive, &query)).await?)
+        self.load_inventory(&self.query(&self.ranges, time)).await
+    }
+
+    async fn load_inventory(&self, query: &Query) -> Result<Inventory, Failure> {
+        let Some(cache) = &self.listing_cache else {
+            return Ok(Box::pin(Inventory::load(&self.archive, query)).await?);
+        };
+        let (check, listed) = (
+            LastCheck::read(self.storage()).await?,
+            cache.objects(&self.archive).await?,
+        );
+        Ok(Box::pin(Inventory::load_with(&self.archive, query, check, &listed)).await?)
     }
 
     /// What the inventory of these keys is loaded with.

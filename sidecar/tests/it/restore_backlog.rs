@@ -1,14 +1,18 @@
-//! How processes divide the partitions of a large restore, and what that costs etcd.
+//! How processes divide the partitions of a large restore or job, and what that costs etcd.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use bytes::Bytes;
 use pitr_cluster::etcd::{EtcdCalls, EtcdClient, EtcdError, MAX_TXN_OPERATIONS, compare, op};
+use pitr_failure::{Code, Failure};
 use pitr_playground::etcd::memory::MemoryEtcd;
 use pitr_proto::etcdserverpb as pb;
 use pitr_restore::ledger::Backlog;
+use pitr_restore::ledger::shared::{CALLS, Call, Helper, Owner};
 use pitr_test_support::pd_servers::PdServers;
+use tokio::sync::Notify;
 use tokio::task::block_in_place;
 
 /// Counts the keys that etcd returns.
@@ -209,4 +213,86 @@ async fn a_take_whose_response_was_lost_still_gets_its_partitions() {
     let backlog = join(&etcd, 3).await;
     assert_eq!(take(&backlog, 2).await, (vec![2, 1], 1));
     assert!(!backlog.is_shared());
+}
+
+fn parts(count: usize) -> Vec<Bytes> {
+    (0..count).map(|number| number.to_string().into()).collect()
+}
+
+/// Runs a job whose result is its parts. Its owner is busy with the first one until `meanwhile` has ended.
+async fn run_job(
+    etcd: &Arc<EtcdClient>,
+    count: usize,
+    meanwhile: impl AsyncFnOnce(Helper),
+) -> Result<Vec<Bytes>, Failure> {
+    let owner = Owner {
+        etcd,
+        archive: "memory://",
+        job: "audit",
+        daemon: "owner",
+    };
+    let (began, ended) = (&Notify::new(), &Notify::new());
+    let owning = owner.complete(parts(count), |part| async move {
+        began.notify_one();
+        ended.notified().await;
+        ended.notify_one();
+        Ok(part)
+    });
+    let helping = async {
+        began.notified().await;
+        let (calls, _) = etcd.get_prefix(CALLS.as_bytes()).await.unwrap();
+        let call = Call::decode(&calls[0].value).unwrap();
+        meanwhile(Helper::new(etcd.clone(), call)).await;
+        ended.notify_one();
+        // The job may fail before it has begun a part.
+        std::future::pending().await
+    };
+    tokio::select! {
+        result = owning => result,
+        never = helping => never,
+    }
+}
+
+#[tokio::test]
+async fn the_keys_that_a_helper_reads_are_linear_in_the_parts() {
+    const PARTS: usize = 256;
+    let counting = Arc::new(CountingEtcd::default());
+    let etcd = EtcdClient::answered_by(counting.clone());
+    let mut helped = 0;
+
+    let results = run_job(&etcd, PARTS, async |mut helper| {
+        while helper.help(async |part| Ok(part)).await.unwrap() {
+            helped += 1;
+        }
+    });
+
+    assert_eq!(results.await.unwrap(), parts(PARTS));
+    assert_eq!(helped, PARTS - 1);
+    let keys = counting.keys.load(Ordering::Relaxed);
+    assert!(keys <= 8 * PARTS, "{keys} keys");
+}
+
+#[tokio::test]
+async fn a_job_whose_keys_are_lost_has_no_wrong_result_and_succeeds_at_the_next_attempt() {
+    for lost in ["/done/", "/part/", "/taken/", "/plan", "/sets/"] {
+        let etcd = Arc::new(MemoryEtcd::default()).client();
+        let mut result = run_job(&etcd, 4, async |mut helper| {
+            assert!(helper.help(async |part| Ok(part)).await.unwrap());
+            for key in etcd.keys(b"/tikv-pitr/v1/work/").await.unwrap() {
+                if String::from_utf8_lossy(&key).contains(lost) {
+                    etcd.delete(&key).await.unwrap();
+                }
+            }
+        })
+        .await;
+
+        // The first repetition may be the one that finds a part missing.
+        for _ in 0..2 {
+            if let Err(failure) = &result {
+                assert_eq!(failure.code, Code::RegistryDamaged, "{lost}");
+                result = run_job(&etcd, 4, async |_| ()).await;
+            }
+        }
+        assert_eq!(result.unwrap(), parts(4), "{lost}");
+    }
 }

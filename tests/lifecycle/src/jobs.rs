@@ -23,7 +23,7 @@ use pitr_restore_worker::sst::Tables;
 use pitr_storage::SharedStorage;
 use pitr_timeline::last_runs::LastRun;
 use pitr_timeline::recovery_window::ArchiveFacts;
-use pitr_timeline::{Timeline, catalog};
+use pitr_timeline::{ListingCache, Timeline, catalog};
 use tokio::task::{LocalSet, spawn_local};
 
 use crate::oracle::{Bypass, Quality};
@@ -325,10 +325,10 @@ impl Host for ModelHost {
 
     /// Parts and answers take the form in which they pass through PD.
     async fn complete(&self, _: &'static str, parts: Vec<Part>) -> Result<Vec<Answer>, Failure> {
-        let mut answers = Vec::new();
+        let (mut answers, listings) = (Vec::new(), ListingCache::default());
         for part in parts {
             let part: Part = serde_json::from_value(serde_json::to_value(part).unwrap()).unwrap();
-            answers.push(part.run(self, Load::Data).await?);
+            answers.push(part.run(self, Load::Data, listings.clone()).await?);
         }
         Ok(answers)
     }

@@ -7,7 +7,7 @@ use pitr_failure::Failure;
 use pitr_format::EncodedRange;
 use pitr_foundation::cluster::{Cluster, tidb};
 use pitr_foundation::{size, time};
-use pitr_restore::ledger::shared;
+use pitr_restore::ledger::shared::offers;
 use pitr_timeline::daily_work::{Amounts, DEFAULT_CADENCE, DailyWork};
 
 use crate::log::status::TaskReport;
@@ -59,7 +59,7 @@ pub(super) async fn check(
         report_processors(
             report,
             needed,
-            shared::offered_percent(&cluster.etcd).await?,
+            offers::offered_percent(&cluster.etcd).await?,
         );
     }
     Ok(())

@@ -54,6 +54,11 @@ impl Backlog {
         }
     }
 
+    /// Takes further partitions under another lease.
+    pub(super) fn with_lease(self, lease: i64) -> Self {
+        Backlog { lease, ..self }
+    }
+
     /// Sets the number of partitions, once the processes have agreed on it.
     pub fn begin(&self, partitions: usize) {
         self.state.lock().partitions = partitions;

@@ -1,4 +1,4 @@
-//! Passes the parts of this process's jobs through [PD](shared), and works on those of other processes within `job-cpu-limit`.
+//! Passes the parts of this process's jobs through [PD](pitr_restore::ledger::shared), and works on those of other processes within `job-cpu-limit`.
 
 use std::time::Duration;
 
@@ -9,7 +9,8 @@ use pitr_failure::{Code, Failure};
 use pitr_foundation::storage::uri_of_task;
 use pitr_foundation::{Source, json};
 use pitr_jobs::{Answer, Host, Load, Part};
-use pitr_restore::ledger::shared::{self, CALLS, Call, Owner};
+use pitr_restore::ledger::shared::{CALLS, Call, Helper, Owner, offers};
+use pitr_timeline::ListingCache;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
@@ -31,8 +32,10 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl TaskHost {
     pub(super) async fn share(&self, job: &str, parts: Vec<Part>) -> Result<Vec<Answer>, Failure> {
+        let listings = ListingCache::default();
         if parts.len() < 2 {
-            return try_join_all(parts.into_iter().map(|part| part.run(self, Load::Data))).await;
+            let run = |part: Part| part.run(self, Load::Data, listings.clone());
+            return try_join_all(parts.into_iter().map(run)).await;
         }
         let (archive, daemon) = (&uri_of_task(&self.task.info), &self.runner.daemon());
         let owner = Owner {
@@ -43,7 +46,7 @@ impl TaskHost {
         };
         let parts = parts.iter().map(|part| json::encode(part).into()).collect();
         let answers = owner
-            .complete(parts, |part| self.run_part(part, Load::Data))
+            .complete(parts, |part| self.run_part(part, Load::Data, &listings))
             .await?;
         answers
             .iter()
@@ -51,9 +54,14 @@ impl TaskHost {
             .collect()
     }
 
-    async fn run_part(&self, encoded: Bytes, load: Load) -> Result<Bytes, Failure> {
+    async fn run_part(
+        &self,
+        encoded: Bytes,
+        load: Load,
+        listings: &ListingCache,
+    ) -> Result<Bytes, Failure> {
         let part: Part = serde_json::from_slice(&encoded).map_err(Failure::internal)?;
-        Ok(json::encode(&part.run(self, load).await?).into())
+        Ok(json::encode(&part.run(self, load, listings.clone()).await?).into())
     }
 }
 
@@ -97,7 +105,7 @@ impl JobRunner {
             )
         });
         let offering = async {
-            while let Err(failure) = shared::offer(etcd, percent, stopped(&mut stop)).await {
+            while let Err(failure) = offers::offer(etcd, percent, stopped(&mut stop)).await {
                 tracing::debug!(reason = failure.one_line(), "cannot offer processors");
                 if timeout(RETRY_INTERVAL, stopped(&mut stop)).await.is_ok() {
                     break;
@@ -113,6 +121,7 @@ impl JobRunner {
 
     /// The loop of one processor, which is busy for `percent` of the time. The jobs of this process use the first one themselves.
     async fn work(&self, mut calls: watch::Receiver<CachedKeys>, is_first: bool, percent: u32) {
+        let mut helpers: Vec<(Helper, ListingCache)> = Vec::new();
         let mut failed: Vec<(Call, Instant)> = Vec::new();
         loop {
             let mut open: Vec<_> = calls
@@ -125,16 +134,23 @@ impl JobRunner {
             }
             failed.retain(|(_, at)| at.elapsed() < FAILURE_PAUSE);
             open.retain(|call| failed.iter().all(|(other, _)| other != call));
+            helpers.retain(|(helper, _)| open.contains(helper.call()));
+            for call in open {
+                if helpers.iter().all(|(helper, _)| *helper.call() != call) {
+                    let helper = Helper::new(self.cluster.etcd.clone(), call);
+                    helpers.push((helper, ListingCache::default()));
+                }
+            }
 
             let mut has_worked = false;
-            for call in open {
+            for (helper, listings) in &mut helpers {
                 // Capture comes first.
                 if self.config.source == Source::Cdc && self.memory.is_scarce() {
                     break;
                 }
-                let began = Instant::now();
-                match call
-                    .help(&self.cluster.etcd, |part| self.run_for(&call.archive, part))
+                let (call, began) = (helper.call().clone(), Instant::now());
+                match helper
+                    .help(|part| self.run_for(&call.archive, part, listings))
                     .await
                 {
                     Ok(has_taken) => has_worked |= has_taken,
@@ -156,7 +172,12 @@ impl JobRunner {
         }
     }
 
-    async fn run_for(&self, archive: &str, part: Bytes) -> Result<Bytes, Failure> {
+    async fn run_for(
+        &self,
+        archive: &str,
+        part: Bytes,
+        listings: &ListingCache,
+    ) -> Result<Bytes, Failure> {
         let running = async {
             let (tasks, _) = self.cluster.tasks.list().await?;
             let task = tasks
@@ -169,7 +190,7 @@ impl JobRunner {
             // The same path may be an empty directory on this machine, in which no file would be found damaged.
             archive_identity::check_presence(&host.open_archive()?).await?;
             host.check_owner().await?;
-            host.run_part(part, Load::Help).await
+            host.run_part(part, Load::Help, listings).await
         };
         let ended = timeout(PART_TIME_LIMIT, Box::pin(running)).await;
         ended.unwrap_or_else(|_| {

@@ -1,7 +1,6 @@
 //! Shares the parts of a background job among processes, with the [`Backlog`] of a restore. Nothing here registers a restore.
 //!
 //! ```text
-//! /tikv-pitr/v1/work/offers/LEASE           the CPU time that a process offers, in percent of a processor
 //! /tikv-pitr/v1/work/open/NAME              a `Call` for help; ends with the lease of the process that runs the job
 //! /tikv-pitr/v1/work/sets/NAME/ID/plan      exists while all parts do
 //! /tikv-pitr/v1/work/sets/NAME/ID/part/N    what to do
@@ -12,6 +11,10 @@
 //! `ID` is the digest of the parts, so a job that asks for the same work again resumes it. A part takes three writes. Failures are not
 //! stored: a helper gives the part back, and the process that runs the job meets the failure itself, unless the helper was at fault.
 
+mod helper;
+mod lease;
+pub mod offers;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,24 +24,23 @@ use pitr_failure::{Code, Failure};
 use pitr_format::catalog::digest;
 use pitr_foundation::json;
 use serde::{Deserialize, Serialize};
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
+use self::lease::{renew, with_lease};
 use super::Backlog;
+
+pub use self::helper::Helper;
 
 /// The prefix of the [calls](Call).
 pub const CALLS: &str = "/tikv-pitr/v1/work/open/";
-const OFFERS: &str = "/tikv-pitr/v1/work/offers/";
 const SETS: &str = "/tikv-pitr/v1/work/sets/";
 /// Parts and results have no stable form, so only processes of one version cooperate.
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 /// After this, the part of a process that has died is repeated.
 const WORK_LEASE: Duration = Duration::from_secs(60);
-/// Every idle process renews one, and only `check` reads the offers.
-const OFFER_LEASE: Duration = Duration::from_secs(300);
-/// How long results outlast their job. This covers a restart; after a longer pause, they would be too old to prove that files are intact.
+/// How long results outlast their job. This covers a restart.
 const RESULT_LEASE: Duration = Duration::from_secs(2 * 3600);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-const REVOKE_TIMEOUT: Duration = Duration::from_secs(1);
 /// A part may name two long keys, and a request may have 1.5 MiB.
 const PARTS_PER_WRITE: usize = MAX_TXN_OPERATIONS / 4;
 
@@ -153,36 +155,6 @@ impl Call {
             .filter(|call: &Call| call.version == VERSION)
     }
 
-    /// Works on one part. Returns false if none was free.
-    pub async fn help<F>(
-        &self,
-        etcd: &Arc<EtcdClient>,
-        work: impl FnOnce(Bytes) -> F,
-    ) -> Result<bool, Failure>
-    where
-        F: Future<Output = Result<Bytes, Failure>>,
-    {
-        // A look costs no write, unlike a lease.
-        let taken = etcd.keys(self.key("taken/").as_bytes()).await?.len();
-        if taken + etcd.keys(self.key("done/").as_bytes()).await?.len() >= self.parts {
-            return Ok(false);
-        }
-        let helped = with_lease(etcd, WORK_LEASE, |lease| async move {
-            let backlog = self.backlog(etcd, lease);
-            let Some(number) = backlog.take(|_| 1).await?.0.pop() else {
-                return Ok(false);
-            };
-            self.work_on(etcd, &backlog, number, work).await?;
-            Ok(true)
-        })
-        .await;
-        // The job may have ended meanwhile.
-        if helped.is_err() && etcd.get(self.key("plan").as_bytes()).await?.is_none() {
-            return Ok(false);
-        }
-        helped
-    }
-
     async fn work_on<F>(
         &self,
         etcd: &EtcdClient,
@@ -224,59 +196,6 @@ impl Call {
 
     fn part_key(&self, number: usize) -> String {
         self.key(&format!("part/{number:06}"))
-    }
-}
-
-/// Announces that this process offers so many percent of a processor, until `stop` completes or PD drops the announcement.
-pub async fn offer(
-    etcd: &EtcdClient,
-    percent: u32,
-    stop: impl Future<Output = ()>,
-) -> Result<(), Failure> {
-    with_lease(etcd, OFFER_LEASE, |lease| async move {
-        let announce = op::put_leased(format!("{OFFERS}{lease:x}"), percent.to_string(), lease);
-        etcd.txn(Vec::new(), vec![announce]).await?;
-        stop.await;
-        Ok(())
-    })
-    .await
-}
-
-/// Returns the sum of all [offers](offer).
-pub async fn offered_percent(etcd: &EtcdClient) -> Result<u64, Failure> {
-    let (offers, _) = etcd.get_prefix(OFFERS.as_bytes()).await?;
-    let percents = offers
-        .iter()
-        .filter_map(|offer| serde_json::from_slice::<u32>(&offer.value).ok());
-    Ok(percents.map(u64::from).sum())
-}
-
-/// Runs `work` with a lease that ends with it.
-async fn with_lease<T, F>(
-    etcd: &EtcdClient,
-    ttl: Duration,
-    work: impl FnOnce(i64) -> F,
-) -> Result<T, Failure>
-where
-    F: Future<Output = Result<T, Failure>>,
-{
-    let lease = etcd.grant_lease(ttl).await?;
-    let result = tokio::select! {
-        result = Box::pin(work(lease)) => result,
-        failure = renew(etcd, lease, ttl / 4) => Err(failure),
-    };
-    // Otherwise it expires.
-    let _ = timeout(REVOKE_TIMEOUT, etcd.end_lease(lease)).await;
-    result
-}
-
-/// Renews a lease until PD reports that it has ended.
-async fn renew(etcd: &EtcdClient, lease: i64, interval: Duration) -> Failure {
-    loop {
-        sleep(interval).await;
-        if let Ok(false) = etcd.keep_lease(lease).await {
-            return lost(&format!("lease {lease:x}"));
-        }
     }
 }
 
