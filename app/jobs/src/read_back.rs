@@ -106,7 +106,7 @@ impl<H: Host> Job<H> for ReadBack {
             match read_snapshot(host, "read_back", &folder).await {
                 // It was deleted meanwhile.
                 Err(failure) if failure.code == Code::NoBackupMeta => {}
-                found => report(host, found?),
+                read => report(host, read?.0),
             }
         }
         Ok(())
@@ -162,12 +162,12 @@ async fn read_log(host: &impl Host, job: &'static str, times: (Ts, Ts)) -> Resul
     Ok(began)
 }
 
-/// Reads all files of the snapshot in a folder, and records that.
+/// Reads all files of the snapshot in a folder, and records that. Also returns when the first one was read.
 pub(crate) async fn read_snapshot(
     host: &impl Host,
     job: &'static str,
     folder: &str,
-) -> Result<Found, Failure> {
+) -> Result<(Found, Ts), Failure> {
     let (own, min_bytes) = (folder.to_owned(), host.min_part_bytes());
     let work = on_timeline(host, Load::Metadata, async move |timeline| {
         SnapshotPart::divide(&timeline, &own, min_bytes).await
@@ -180,7 +180,7 @@ pub(crate) async fn read_snapshot(
     )
     .await?;
     if let Some(damage) = found.into_iter().flatten().next() {
-        return Ok(Some(damage));
+        return Ok((Some(damage), began));
     }
 
     let folder = folder.to_owned();
@@ -191,9 +191,9 @@ pub(crate) async fn read_snapshot(
     {
         // The truncation that waits for this result is what makes room.
         Err(failure) if failure.code == Code::StorageFull && job == crate::retention::NAME => {
-            Ok(None)
+            Ok((None, began))
         }
-        recorded => recorded.map(|()| None),
+        recorded => recorded.map(|()| (None, began)),
     }
 }
 

@@ -5,10 +5,11 @@ use std::time::Duration;
 use pitr_authority::{AuthorityError, archive_identity};
 use pitr_failure::Failure;
 use pitr_format::Ts;
+use pitr_format::catalog::Catalog;
 use pitr_foundation::time;
 use pitr_operations::retention::long_term::store_policy;
 use pitr_operations::retention::period::{Expired, Expiry};
-use pitr_operations::retention::require_intact;
+use pitr_operations::retention::{Safeguards, require_intact};
 use pitr_timeline::br;
 use pitr_timeline::running::require_deletions;
 use pitr_timeline::states::PolicyChange;
@@ -21,6 +22,8 @@ pub(crate) const NAME: &str = "retention";
 const MAX_INTERVAL: Duration = Duration::from_secs(3600);
 /// Runs per retention period, at least: two for each snapshot that is taken by default.
 const RUNS_PER_PERIOD: u32 = 14;
+/// A resumed job may have results of any age. Those that are older than this do not prove that a snapshot is intact.
+const MAX_READ_AGE: Duration = Duration::from_secs(2 * 24 * 3600);
 
 /// Applies the retention period.
 pub struct RetentionJob {
@@ -110,11 +113,7 @@ impl<H: Host> Job<H> for RetentionJob {
 
         let (catalog, now) = (read_catalog(host).await?, host.now().await?);
         let is_by_need = self.routine.is_by_need(&catalog);
-        let audited = catalog
-            .upkeep
-            .snapshots
-            .iter()
-            .filter(|(_, reading)| is_by_need && reading.audited <= now);
+        let audited = is_by_need.then(|| audited_snapshots(&catalog, now));
         let known_checkpoint = host.checkpoint().await?;
         let is_log_running = known_checkpoint.is_some_and(|at| time::lag(now, at) < MAX_INTERVAL);
         // On a full storage, the snapshot or the audit for which expired data waits needs the space of that data. Stores report this in
@@ -124,13 +123,11 @@ impl<H: Host> Job<H> for RetentionJob {
             period: self.period,
             known_checkpoint,
             deleted_before: self.deleted_before,
-            keeps_two: is_by_need && can_wait,
-            awaits_audit: self.routine.audits && can_wait,
-            intact: Some(
-                audited
-                    .map(|(folder, reading)| (folder.clone(), time::lag(now, reading.audited)))
-                    .collect(),
-            ),
+            safeguards: Safeguards {
+                two_snapshots: is_by_need && can_wait,
+                pending_audit: self.routine.audits && can_wait,
+            },
+            intact: Some(audited.unwrap_or_default()),
         };
         let mut expired = self.expire(host, expiry.clone()).await?;
 
@@ -141,12 +138,49 @@ impl<H: Host> Job<H> for RetentionJob {
                 .read_by_audit_of
                 .is_some_and(|at| time::lag(now, at) < self.period / 4);
         if let Some(folder) = expired.unread.take().filter(|_| !waits) {
-            require_intact(read_snapshot(host, NAME, &folder).await?, &storage.uri())?;
-            expiry.intact = Some(vec![(folder, Duration::ZERO)]);
-            expired = self.expire(host, expiry).await?;
+            let (damage, began) = read_snapshot(host, NAME, &folder).await?;
+            require_intact(damage, &storage.uri())?;
+            // Otherwise the next run reads it from the start.
+            if time::lag(now, began) < MAX_READ_AGE {
+                expiry.intact = Some(vec![(folder, Duration::ZERO)]);
+                expired = self.expire(host, expiry).await?;
+            }
         }
         self.deleted_before = expired.deleted_before;
         self.pause = MAX_INTERVAL.min(self.period / RUNS_PER_PERIOD);
         Ok(())
+    }
+}
+
+/// Returns the folders of the snapshots that an audit has found intact, and how long ago that ended.
+fn audited_snapshots(catalog: &Catalog, now: Ts) -> Vec<(String, Duration)> {
+    let readings = catalog.upkeep.snapshots.iter();
+    readings
+        .filter(|(_, read)| read.audited <= now && time::lag(now, read.began) < MAX_READ_AGE)
+        .map(|(folder, read)| (folder.clone(), time::lag(now, read.audited)))
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use pitr_format::catalog::upkeep::Reading;
+
+    use super::*;
+
+    #[test]
+    fn an_audit_that_was_resumed_after_days_is_no_proof() {
+        let hour = |number: u64| Ts::compose(number * 3_600_000, 0);
+        let mut catalog = Catalog::default();
+        for (folder, began, audited) in
+            [("recent", 53, 99), ("resumed", 52, 99), ("future", 99, 101)]
+        {
+            let (began, audited) = (hour(began), hour(audited));
+            let readings = &mut catalog.upkeep.snapshots;
+            readings.insert(folder.to_owned(), Reading { began, audited });
+        }
+
+        let proven = audited_snapshots(&catalog, hour(100));
+
+        assert_eq!(proven, [("recent".to_owned(), Duration::from_secs(3600))]);
     }
 }

@@ -12,7 +12,7 @@ use pitr_foundation::time;
 use pitr_timeline::holds::Hold;
 
 use super::Keep;
-use super::promises::Promise;
+use super::promises::{Promise, Safeguards};
 
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
@@ -28,6 +28,8 @@ pub(super) struct History {
     pub distorted: Vec<Ts>,
     /// Earliest first.
     pub holds: Vec<Hold>,
+    /// What the caller needs besides.
+    pub safeguards: Safeguards,
 }
 
 /// What a truncation leaves.
@@ -46,7 +48,7 @@ pub(super) struct Choice {
 impl History {
     /// Leaves every time that `keep` retains or that is pinned, if it can be restored now.
     pub fn choose(&self, keep: Keep) -> Choice {
-        self.keeping(&Promise::of_log(keep, &self.holds))
+        self.keeping(&Promise::of_log(keep, Vec::new(), &self.holds))
     }
 
     /// Leaves what any of the promises needs, so another promise never deletes more.
@@ -84,6 +86,10 @@ impl History {
                 choice.log_begins = choice.log_begins.and_then(|at| self.snapshot_for(at));
                 return (choice, from);
             }
+            Promise::Safeguard(at, why) => {
+                let note = Some(retained_because(*at, why));
+                return (self.starting_at(self.snapshot_for(*at), note), *at);
+            }
             Promise::Pin(Hold { name, at, .. }) => {
                 let note = advice![
                     format!("the pin `{name}` protects every point in time from {at} on; "),
@@ -92,10 +98,7 @@ impl History {
                 ];
                 (at.ts(), note.into())
             }
-            Promise::WithoutState(at, why) => (
-                *at,
-                format!("the log of {} is retained, because {why}", time::line(*at)),
-            ),
+            Promise::WithoutState(at, why) => (*at, retained_because(*at, why)),
         };
         // Without an exact origin before it, it may rely on an external snapshot, whose time is not known.
         let has_origin = self
@@ -256,6 +259,13 @@ impl Choice {
     }
 }
 
+fn retained_because(at: Ts, reason: &str) -> String {
+    format!(
+        "the log of {} is retained, because {reason}",
+        time::line(at)
+    )
+}
+
 /// The day on this machine.
 fn day(ts: Ts) -> Date {
     time::timestamp(ts).to_zoned(time::shown_zone()).date()
@@ -285,6 +295,7 @@ pub(super) mod tests {
             damaged: Vec::new(),
             distorted: Vec::new(),
             holds: Vec::new(),
+            safeguards: Safeguards::default(),
         }
     }
 

@@ -43,6 +43,7 @@ use self::full_storage::Room;
 use self::long_term::LongTermPlan;
 use self::promises::Promises;
 
+pub use promises::Safeguards;
 pub use rehearsal::require_intact;
 
 /// What stays.
@@ -124,6 +125,15 @@ impl Retention {
         keep: Keep,
         change: PolicyChange,
     ) -> Result<Self, Failure> {
+        Retention::plan_guarded(timeline, keep, Safeguards::default(), change).await
+    }
+
+    async fn plan_guarded(
+        timeline: Timeline,
+        keep: Keep,
+        safeguards: Safeguards,
+        change: PolicyChange,
+    ) -> Result<Self, Failure> {
         if let (Keep::Daily(_) | Keep::SinceAndDaily(..), Err(reason)) = (keep, time::local_zone())
         {
             let what = format!("cannot determine when a day starts on this machine: {reason}");
@@ -174,6 +184,7 @@ impl Retention {
             damaged,
             distorted,
             holds: holds::list(archive).await?,
+            safeguards,
         };
         let stored = Box::pin(long_term::read_index(archive)).await?;
         let mut index = stored.clone();
@@ -489,6 +500,7 @@ mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 
     use bytes::Bytes;
+    use pitr_format::catalog::Catalog;
     use pitr_format::lock::TRUNCATING;
     use pitr_format::meta::{build_group, build_metadata, encode_metadata};
     use pitr_format::object_name::{BACKUP_META, META_DIR, MetaName, SNAPSHOTS_DIR, log_path};
@@ -789,6 +801,47 @@ mod tests {
 
         let head = format!("{SNAPSHOTS_DIR}{}/{BACKUP_META}", at(1, 1));
         exists(storage, &head).await
+    }
+
+    #[tokio::test]
+    async fn a_safeguard_retains_expired_data_and_is_reported_as_the_reason() {
+        for (two_snapshots, pending_audit, reason) in [
+            (true, false, Some("one of the two newest")),
+            (false, true, Some("has not been compared")),
+            (false, false, None),
+        ] {
+            let storage = with_two_snapshots().await;
+            // Only a snapshot that has read the cluster is audited.
+            let read_cluster = |catalog: &mut Catalog| {
+                for entry in &mut catalog.snapshots {
+                    entry.read_until = entry.at;
+                }
+            };
+            catalog::reconcile(open(&storage).await.archive())
+                .await
+                .unwrap();
+            catalog::record(open(&storage).await.archive(), read_cluster)
+                .await
+                .unwrap();
+            let safeguards = Safeguards {
+                two_snapshots,
+                pending_audit,
+            };
+            let (keep, change) = (Keep::Period(at(2, 5)), PolicyChange::default());
+            let planning = Retention::plan_guarded(open(&storage).await, keep, safeguards, change);
+
+            let report = Box::pin(planning).await.unwrap().report;
+
+            assert_eq!(
+                report.snapshots_removed.len(),
+                usize::from(reason.is_none())
+            );
+            let note = report.note.unwrap_or_default();
+            assert!(
+                reason.map_or(note.is_empty(), |it| note.contains(it)),
+                "{note}"
+            );
+        }
     }
 
     #[tokio::test]

@@ -5,11 +5,12 @@ use std::time::{Duration, Instant};
 use pitr_failure::Failure;
 use pitr_format::Ts;
 use pitr_foundation::time::{self, start_of_period};
+use pitr_timeline::states::PolicyChange;
 use pitr_timeline::{Timeline, base};
 
 use super::long_term::{self, StateAction};
-use super::{Keep, Retention, RetentionReport, pinned};
-use crate::verification::{audit, audit_pin};
+use super::{Keep, Retention, RetentionReport, Safeguards, pinned};
+use crate::verification::audit_pin;
 
 /// The shortest period. `7m` is more likely a mistake for months or days than a wish.
 pub const MIN_PERIOD: Duration = Duration::from_secs(3600);
@@ -26,10 +27,8 @@ pub struct Expiry {
     pub known_checkpoint: Option<Ts>,
     /// The result of the last run. Nothing is planned until a newer snapshot is old enough.
     pub deleted_before: Option<Ts>,
-    /// Retains two snapshots of the cluster, which share no file.
-    pub keeps_two: bool,
-    /// Retains the log that a pending audit reads.
-    pub awaits_audit: bool,
+    /// What is retained besides.
+    pub safeguards: Safeguards,
     /// If the caller reads snapshots: the folders that it has found intact, and how long ago.
     pub intact: Option<Vec<(String, Duration)>>,
 }
@@ -57,30 +56,9 @@ impl Expiry {
         let checkpoint = self
             .known_checkpoint
             .map_or(checkpoint, |known| known.min(checkpoint));
-        let mut start = start_of_period(checkpoint, time::local_now(), self.period);
+        let start = start_of_period(checkpoint, time::local_now(), self.period);
         let snapshots = base::list(timeline.storage()).await?;
-        let needed_for = |start| snapshots.iter().map(|(at, _)| *at).rfind(|at| *at <= start);
-
-        let mut next_audit = None;
-        if needed_for(start) != self.deleted_before && (self.keeps_two || self.awaits_audit) {
-            let (catalog, facts) = (
-                timeline.archive().catalog(),
-                timeline.inventory(None).await?.facts,
-            );
-            let can_audit = catalog.key_ring.is_none() || timeline.storage().keys().is_some();
-            next_audit =
-                audit::next_pair(catalog, &facts).filter(|_| self.awaits_audit && can_audit);
-            let of_cluster = facts
-                .snapshots
-                .iter()
-                .filter(|origin| self.keeps_two && origin.based_on == origin.at);
-            let retained = of_cluster.rev().take(2).map(|origin| origin.at);
-            start = retained
-                .chain(next_audit.map(|(previous, _)| previous))
-                .fold(start, Ts::min);
-        }
-
-        let needed = needed_for(start);
+        let needed = snapshots.iter().map(|(at, _)| *at).rfind(|at| *at <= start);
         if needed.is_none() && !timeline.archive().catalog().holds.is_empty() {
             // The period may have been extended.
             pinned::record(timeline.storage(), None).await;
@@ -93,12 +71,15 @@ impl Expiry {
             });
         }
 
-        let plan = Box::pin(
-            Retention::plan(timeline, Keep::Period(start))
-                .await?
-                .prepare(),
-        )
+        let (keep, change) = (Keep::Period(start), PolicyChange::default());
+        let planned = Box::pin(Retention::plan_guarded(
+            timeline,
+            keep,
+            self.safeguards,
+            change,
+        ))
         .await?;
+        let plan = Box::pin(planned.prepare()).await?;
         log_states(
             &plan.report,
             StateAction::Create,
@@ -109,6 +90,9 @@ impl Expiry {
                 .iter()
                 .any(|(read, age)| read == folder && *age + began.elapsed() < PROOF_LIFETIME)
         {
+            let next_audit = self
+                .safeguards
+                .next_audit(plan.timeline.archive(), &plan.history.facts);
             return Ok(Expired {
                 deleted_before: None,
                 unread: Some(folder.clone()),

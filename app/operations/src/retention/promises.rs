@@ -1,4 +1,4 @@
-//! The list of the points in time that an archive has promised: by its period, its pins, its calendar and its names. No I/O.
+//! The list of the points in time that an archive has promised: by its period, its safeguards, its pins, its calendar and its names. No I/O.
 //!
 //! Every truncation, in a copy too, is planned by this list, and compared with it again before its first deletion. A promised time that
 //! can be restored either stays in the log, or has an intact long-term state.
@@ -18,10 +18,43 @@ use super::choice::{Choice, History};
 use super::long_term::due::{Cut, Due};
 use super::long_term::now;
 use crate::states::NewState;
+use crate::verification::audit;
 
 const NO_KEY: &str = "its long-term state cannot be created or audited without the key: run `log truncate` with `--master-key`";
 const LOST: &str = "its long-term state is lost: create it again with `keep NAME --only --at TSO`, or give it up with `release TSO`";
 const NOT_EXACT: &str = "its long-term state is damaged, and the log is not exact enough for a new one: repair or release the state";
+const SECOND_SNAPSHOT: &str = "its snapshot is one of the two newest of the cluster: `status` shows why no newer one was taken";
+const AWAITS_AUDIT: &str =
+    "the next snapshot has not been compared with it: `status` shows why the audit is late";
+
+/// What the checks of `serve` need besides the retention period.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Safeguards {
+    /// Retains two snapshots of the cluster, which share no file.
+    pub two_snapshots: bool,
+    /// Retains the log that a pending audit reads.
+    pub pending_audit: bool,
+}
+
+impl Safeguards {
+    /// Returns the times of the two snapshots that the next audit compares, if this process waits for it.
+    pub(super) fn next_audit(self, archive: &Archive, facts: &Facts) -> Option<(Ts, Ts)> {
+        let can_audit = archive.catalog().key_ring.is_none() || archive.storage().keys().is_some();
+        audit::next_pair(archive.catalog(), facts).filter(|_| self.pending_audit && can_audit)
+    }
+
+    fn promises(self, archive: &Archive, facts: &Facts) -> Vec<Promise> {
+        let of_cluster = facts.snapshots.iter().filter(|it| it.based_on == it.at);
+        let count = if self.two_snapshots { 2 } else { 0 };
+        let second = of_cluster.rev().take(count).map(|it| it.at).min();
+        let audited = self.next_audit(archive, facts);
+        let promises = [
+            second.map(|at| Promise::Safeguard(at, SECOND_SNAPSHOT)),
+            audited.map(|(previous, _)| Promise::Safeguard(previous, AWAITS_AUDIT)),
+        ];
+        promises.into_iter().flatten().collect()
+    }
+}
 
 /// Points in time that have to stay in the log.
 pub(super) enum Promise {
@@ -31,6 +64,8 @@ pub(super) enum Promise {
     Period(Ts),
     /// See [`Keep::Daily`].
     Daily(usize),
+    /// Everything from this time on, for one of the [`Safeguards`] with this reason.
+    Safeguard(Ts, &'static str),
     /// Everything from its time on.
     Pin(Hold),
     /// A time of the calendar or of a name, which no state can take over for this reason.
@@ -38,8 +73,8 @@ pub(super) enum Promise {
 }
 
 impl Promise {
-    /// Returns those of the period and of the pins, which are in ascending order; none if the log is not truncated.
-    pub fn of_log(keep: Keep, pins: &[Hold]) -> Vec<Promise> {
+    /// Returns those of the period, the safeguards and the pins, which are in ascending order; none if the log is not truncated.
+    pub fn of_log(keep: Keep, safeguards: Vec<Promise>, pins: &[Hold]) -> Vec<Promise> {
         let mut all = match keep {
             Keep::Everything => return Vec::new(),
             Keep::Since(ts) => vec![Promise::Since(ts)],
@@ -47,6 +82,7 @@ impl Promise {
             Keep::Daily(days) => vec![Promise::Daily(days)],
             Keep::SinceAndDaily(ts, days) => vec![Promise::Since(ts), Promise::Daily(days)],
         };
+        all.extend(safeguards);
         all.extend(pins.first().cloned().map(Promise::Pin));
         all
     }
@@ -73,7 +109,8 @@ impl Promises {
         keep: Keep,
         index: Index,
     ) -> Result<Self, Failure> {
-        let mut in_log = Promise::of_log(keep, &history.holds);
+        let safeguards = history.safeguards.promises(archive, &history.facts);
+        let mut in_log = Promise::of_log(keep, safeguards, &history.holds);
         loop {
             // Each round moves the cut before the time of the added promise.
             match Promises::with_states(archive, history, history.keeping(&in_log), index.clone())?

@@ -155,7 +155,14 @@ impl Retention {
             return Ok(self);
         }
         let timeline = self.timeline.reopen().await?;
-        Box::pin(Retention::plan_with(timeline, self.keep, self.change)).await
+        let safeguards = self.history.safeguards;
+        Box::pin(Retention::plan_guarded(
+            timeline,
+            self.keep,
+            safeguards,
+            self.change,
+        ))
+        .await
     }
 
     /// Returns `None` if the archive has nothing of long-term states, and gets no policy. Changes nothing.
