@@ -4,7 +4,7 @@ use pitr_failure::{Exit, Failure};
 use pitr_format::Ts;
 use pitr_format::catalog::Catalog;
 use pitr_foundation::time;
-use pitr_operations::snapshot::request::REPEATED_SNAPSHOT_INTERVAL;
+use pitr_operations::snapshot::request::{REPEATED_SNAPSHOT_INTERVAL, SnapshotDue};
 use pitr_timeline::holds::STANDBY_PIN_PREFIX;
 use pitr_timeline::tidb::index_builds::{self, MAX_DELAY};
 
@@ -14,12 +14,27 @@ use crate::{Host, Load};
 /// The state of the ingests and schema changes since the newest snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Review {
-    /// The catalog has the result, and so the usual rules for snapshots apply.
-    Done,
+    /// The catalog has the result for the changes up to this time, and so the usual rules for snapshots apply to them.
+    Done(Ts),
     /// The log does not reach the newest ones yet.
     Pending,
     /// None of the new ones could be examined yet, so they still count as defects. This lasts for at most an hour.
     Waiting,
+}
+
+impl Review {
+    /// Returns whether a request may be for an index build that the next review recognizes.
+    pub fn defers(self, request: &SnapshotDue, now: Ts) -> bool {
+        let after = Ts::new(request.after);
+        request.may_be_ddl
+            && match self {
+                // The change was recorded during the review.
+                Review::Done(until) => {
+                    until < after && time::lag(now, after) < REPEATED_SNAPSHOT_INTERVAL
+                }
+                Review::Pending | Review::Waiting => true,
+            }
+    }
 }
 
 /// Examines the changes that the log has reached.
@@ -36,19 +51,19 @@ pub(crate) async fn review(
             .iter()
             .any(|pin| pin.name.starts_with(STANDBY_PIN_PREFIX))
     {
-        return record(host, known, Ts::ZERO).await.map(|()| Review::Done);
+        return record(host, known, Ts::ZERO)
+            .await
+            .map(|()| Review::Done(Ts::MAX));
     }
     let newest = catalog
         .snapshots
         .iter()
         .rfind(|entry| entry.list_digest.is_some())
         .map_or(Ts::ZERO, |entry| entry.at);
-    if catalog
-        .unlogged
-        .iter()
-        .all(|change| change.to <= known.max(newest))
-    {
-        return Ok(Review::Done);
+    let changes = catalog.unlogged.iter().map(|change| change.to);
+    let last_change = changes.max().unwrap_or_default();
+    if last_change <= known.max(newest) {
+        return Ok(Review::Done(last_change));
     }
 
     let (logged, later): (Vec<_>, Vec<_>) = on_timeline(host, Load::Metadata, async |timeline| {
@@ -100,7 +115,8 @@ pub(crate) async fn review(
     )
     .await?;
     Ok(match until {
-        _ if !is_explained || later.is_empty() => Review::Done,
+        _ if !is_explained => Review::Done(Ts::MAX),
+        _ if later.is_empty() => Review::Done(last_change),
         Some(_) => Review::Pending,
         None => Review::Waiting,
     })
@@ -114,4 +130,33 @@ async fn record(host: &impl Host, known: Ts, until: Ts) -> Result<(), Failure> {
         .await?;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_request_waits_for_the_review_of_its_change_but_not_forever() {
+        let minute = |number: u64| Ts::compose(number * 60_000, 0);
+        for (review, may_be_ddl, now, is_deferred) in [
+            (Review::Done(minute(10)), true, 11, false),
+            (Review::Done(minute(9)), true, 11, true),
+            (Review::Done(minute(9)), true, 70, false),
+            (Review::Done(minute(9)), false, 11, false),
+            (Review::Pending, true, 11, true),
+        ] {
+            let request = SnapshotDue {
+                after: minute(10).get(),
+                may_be_ddl,
+                reason: String::new(),
+                is_repeated: false,
+            };
+            assert_eq!(
+                review.defers(&request, minute(now)),
+                is_deferred,
+                "{review:?} at {now}"
+            );
+        }
+    }
 }

@@ -292,7 +292,7 @@ async fn requested_age(host: &impl Host, is_due: bool, review: Review) -> Option
             return Ok(Some(time::lag(host.now().await?, after)));
         }
         if let Some(due) = host.requested_snapshot(&archive).await?
-            && !(due.may_be_ddl && review == Review::Pending)
+            && !review.defers(&due, host.now().await?)
         {
             let age = time::lag(host.now().await?, Ts::new(due.after));
             let least = due

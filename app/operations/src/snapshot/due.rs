@@ -141,8 +141,13 @@ pub async fn is_needed(
         .map(|snapshot| time::lag(now, snapshot.at));
     let max_age = match (inventory.facts.needs_snapshot(), age) {
         (None, age) => age.unwrap_or(Duration::MAX),
+        // A log that lagged may have caught up since the examination.
         (_, Some(age))
-            if index_builds::are_only_defect(&inventory.facts, timeline.archive().catalog()) =>
+            if index_builds::are_only_defect_within(
+                &inventory.facts,
+                timeline.archive().catalog(),
+                REPEATED_SNAPSHOT_INTERVAL,
+            ) =>
         {
             age
         }

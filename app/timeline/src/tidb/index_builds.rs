@@ -43,12 +43,17 @@ pub fn candidates(facts: &Facts) -> Vec<&Gap> {
 
 /// Returns whether the present is inexact only because of index builds, according to the last examination.
 pub fn are_only_defect(facts: &Facts, catalog: &Catalog) -> bool {
+    are_only_defect_within(facts, catalog, MAX_DELAY)
+}
+
+/// The same for a caller that leaves newer changes to their examination for `delay`.
+pub fn are_only_defect_within(facts: &Facts, catalog: &Catalog, delay: Duration) -> bool {
     let (gaps, end) = (candidates(facts), facts.log_end.unwrap_or_default());
     let is_explained = |gap: &Gap| gap.up_to <= catalog.upkeep.index_builds_until;
     gaps.iter().any(|gap| is_explained(gap))
         && gaps
             .iter()
-            .all(|gap| is_explained(gap) || time::lag(end, gap.up_to) < MAX_DELAY)
+            .all(|gap| is_explained(gap) || time::lag(end, gap.up_to) < delay)
         && facts.judge_present().grade == Grade::Inexact
 }
 
