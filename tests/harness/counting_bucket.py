@@ -49,7 +49,7 @@ class CountingBucket(http.server.ThreadingHTTPServer):
         self.lock = threading.Lock()
         self.objects: dict[str, Object] = {}
         self.uploads: dict[str, dict[int, bytes]] = {}
-        # "requests", and the bytes of bodies: "read data", "read metadata", "written data" and "written metadata".
+        # "requests", and the bytes that are "read" and "written", each followed by " data" or " metadata".
         self.counts: collections.Counter[str] = collections.Counter()
         # Process ids by name. They all get the same URL from PD, so only their sockets tell them apart.
         self.clients: dict[str, int] = {}
@@ -60,6 +60,7 @@ class CountingBucket(http.server.ThreadingHTTPServer):
         self.busy_until: dict[str, float] = {}
         # The total size beyond which writes fail.
         self.quota: int | None = None
+        self.refuses_snapshots = False
         # The clients whose reads of snapshot files hang, and those that have met this.
         self.held: set[str] = set()
         self.waiting: set[str] = set()
@@ -133,7 +134,7 @@ class Handler(http.server.BaseHTTPRequestHandler):
         if self.command == "GET" and key.endswith(".sst"):
             bucket.hold(self.client)
         with bucket.lock:
-            bucket.counts.update({"requests": 1, f"written {kind_of(key)}": length})
+            bucket.counts.update({f"requests {kind_of(key)}": 1, f"written {kind_of(key)}": length})
             response = self.respond(key, dict(urllib.parse.parse_qsl(url.query, keep_blank_values=True)), body)
 
         self.send_response(response.status)
@@ -193,6 +194,8 @@ class Handler(http.server.BaseHTTPRequestHandler):
         etag = current.etag if current else None
         if (current and "if-none-match" in self.headers) or self.headers.get("if-match", etag) != etag:
             return error(412, "PreconditionFailed")
+        if self.server.refuses_snapshots and key.startswith("archive/bases/") and key.endswith(".sst"):
+            return error(403, "AccessDenied")
         if self.server.quota is not None and sum(len(it.data) for it in self.server.objects.values()) + len(data) > self.server.quota:
             return error(507, "XMinioStorageFull")
         stored = self.server.objects[key] = Object(data)

@@ -10,7 +10,6 @@ import random
 import signal
 import subprocess
 import time
-import urllib.request
 from collections.abc import Callable, Iterable
 from typing import Any
 from unittest import mock
@@ -34,8 +33,6 @@ WAKE_SECONDS = 1
 IDLE_SAMPLES, MAX_BUSY_SAMPLES, SAMPLE_SECONDS = 6, 2, 0.04
 # It only ends a run that hangs.
 JOB_SECONDS = 1800
-# Each step of PD's clock looks like a lag.
-SETTINGS = "log-backup.max-flush-interval=1s", "pause-lag-limit=1000d"
 # A job that sleeps to stay within its limit would look idle.
 NO_CPU_LIMIT = "job-cpu-limit=100%"
 TAKEN, SUMMARIZED, CONFIRMED = "a snapshot was taken", "a snapshot was summarized", "a snapshot confirms the log"
@@ -59,14 +56,15 @@ class Programs:
 
 
 class ProtectedCluster:
+    # Each step of PD's clock looks like a lag.
+    settings: tuple[str, ...] = "log-backup.max-flush-interval=1s", "pause-lag-limit=1000d"
+
     def __init__(self, stack: contextlib.ExitStack, folder: pathlib.Path, programs: Programs) -> None:
         stack.enter_context(mock.patch.dict(os.environ, AWS_ACCESS_KEY_ID="dummy", AWS_SECRET_ACCESS_KEY="dummy", AWS_EC2_METADATA_DISABLED="true"))
         stack.enter_context(mock.patch.dict(os.environ, XDG_CACHE_HOME=str(folder / "cache")))
         self.place, self.programs, self.random = Workplace(folder), programs, random.Random(1)
         self.bucket, self.copy = (stack.enter_context(contextlib.closing(CountingBucket())) for _ in range(2))
-        self.cluster = ManualClockCluster(self.place, "source", day(1, 1))
-        self.cluster.program = programs.playground
-        self.counter = stack.enter_context(contextlib.closing(IngestCounter(self.cluster)))
+        self.cluster = self.create_source(stack)
         stack.callback(self.place.stop_all)
         self.client = TxnClient(self.cluster.start().pd)
         # Simulated time since the start.
@@ -76,6 +74,20 @@ class ProtectedCluster:
         self.is_legacy = False
         # Whether a wait continues after a job has failed.
         self.expects_errors = False
+
+    def create_source(self, stack: contextlib.ExitStack) -> Any:
+        cluster = ManualClockCluster(self.place, "source", day(1, 1))
+        cluster.program = self.programs.playground
+        self.counter = stack.enter_context(contextlib.closing(IngestCounter(cluster)))
+        return cluster
+
+    def start_target(self) -> Any:
+        target = Cluster(self.place, "target")
+        target.program = self.programs.playground
+        return target.start()
+
+    def source_flags(self) -> tuple[str, ...]:
+        return "--store-address", self.cluster.store
 
     def load(self, rows: int, regions: int, row_bytes: int, random_bytes: int) -> None:
         self.rows, self.region_rows, self.row_bytes, self.random_bytes = rows, max(1, rows // regions), row_bytes, random_bytes
@@ -92,9 +104,9 @@ class ProtectedCluster:
         self.rows += count
 
     def split(self, key: bytes) -> None:
-        region = self.client.ask_pd("GetRegion", region_key=encode_key(key)).region.id
-        request = urllib.request.Request(f"http://{self.cluster.admin}/regions/{region}/split?key={key.hex()}", method="POST")
-        urllib.request.urlopen(request, timeout=ANSWER_SECONDS).close()
+        self.client.call("SplitRegion", key, split_keys=[key])
+        encoded = encode_key(key)
+        wait_until("PD knows the new region", ANSWER_SECONDS, lambda: self.client.ask_pd("GetRegion", region_key=encoded).region.start_key == encoded)
 
     def write(self, rows: Iterable[int], table: int = TABLE) -> None:
         for _, in_region in itertools.groupby(sorted(rows), lambda row: row // self.region_rows):
@@ -112,8 +124,8 @@ class ProtectedCluster:
         return process
 
     def start_serve(self, *flags: str) -> None:
-        flags += "-s", self.bucket.url, "--retention", f"{self.retention_days}d", "--store-address", self.cluster.store
-        self.serve = self.spawn("serve", SETTINGS if self.is_legacy else [*SETTINGS, NO_CPU_LIMIT], *flags)
+        flags += "-s", self.bucket.url, "--retention", f"{self.retention_days}d", *self.source_flags()
+        self.serve = self.spawn("serve", self.settings if self.is_legacy else [*self.settings, NO_CPU_LIMIT], *flags)
 
     def start_helper(self, name: str) -> Process:
         """Starts a process that only works for the jobs of `serve`."""
@@ -191,9 +203,8 @@ class ProtectedCluster:
         end(self.serve, signal.SIGTERM)
         expected = self.json("verify", "scan", "-u", self.cluster.pd, "--at", at)
         for bucket in buckets:
-            target = Cluster(self.place, "target")
-            target.program = self.programs.playground
-            self.json("restore", "point", "-u", target.start().pd, "-s", bucket.url, "--at", at)
+            target = self.start_target()
+            self.json("restore", "point", "-u", target.pd, "-s", bucket.url, "--at", at)
             found = self.json("verify", "scan", "-u", target.pd, "--at", at)
             if found["digest"] != expected["digest"]:
                 raise Failure(f"the restore from {bucket.url} has {found}, and the source has {expected}")

@@ -20,7 +20,10 @@ SLOW = (
     "archive meta_index::tests::opening_a_log_of_many_small_flushes",
     "archive meta_index::tests::recent::",
     "test_long_term_states Space.",
-    "test_daily_work ",
+    "test_daily_checks ",
+    "test_index_builds ",
+    "test_shared_jobs ",
+    "test_snapshot_schedule ",
     # Every fault, at every step or for every command.
     "sidecar agreement::",
     "sidecar faults::",
