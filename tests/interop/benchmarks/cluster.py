@@ -1,12 +1,14 @@
 """Measures snapshots, capture, verifications and restores on a real tikv-server, and compares the restores with the least that any tool must do.
 
-Four fifths of the rows are loaded before the first snapshot, and one fifth is appended. After a second snapshot, every fifth row is overwritten.
+Four fifths of the rows are loaded before the first snapshot, and one fifth is appended. After a second snapshot, every hundredth row is
+overwritten, and then every fifth. This runs once with TiKV's own log, and once with a sidecar.
 PITR_RELEASED names an earlier tikv-pitr to compare with, and BR a `br` for a second baseline.
 
 The case `overhead` measures what a log costs a store under a steady load; see overhead.py."""
 
 import argparse
 import contextlib
+import itertools
 import json
 import os
 import pathlib
@@ -29,7 +31,11 @@ from interop.tikv.against_audit import advance_clock
 
 SUMMARY = "tikv-pitr/restored-files"
 STEP_SECONDS = 4 * 3600
-CASES = ["verify-live", "verify-data", "verify-restore", "appended", "scattered", "checksum", "unsummarized", "derived", "audit", "overhead"]
+CASES = [
+    "verify-live", "verify-data", "verify-restore", "appended", "scattered", "sparse", "snapshot", "checksum", "appended-checksum", "unsummarized",
+    "derived", "audit", "overhead",
+]
+MODES = {"builtin": "TiKV's own log", "sidecar": "a sidecar's log"}
 # What `serve` logs at the end of an audit.
 AUDIT_RESULTS = b"a snapshot confirms the log", b"was not compared with", b"the log lacks changes"
 # Hides the SHA instructions from AWS-LC and from the OpenSSL of TiKV.
@@ -37,18 +43,20 @@ WITHOUT_SHA = {"OPENSSL_ia32cap": ":~0x20000000"}
 
 
 class Bench:
-    def __init__(self, place: Workplace, args: argparse.Namespace, row_bytes: int, released: str | None) -> None:
+    def __init__(self, place: Workplace, args: argparse.Namespace, mode: str, row_bytes: int, released: str | None) -> None:
         self.place, self.program, self.released, self.row_bytes = place, args.program, released, row_bytes
         self.fifth = max(int(args.gb * 1e9 / row_bytes / 5), 2)
         self.archive: pathlib.Path = place.path("archive")
         self.url = f"local://{self.archive}"
         self.targets, self.cases = 0, args.only
-        self.source = self.start(TikvCluster(place, "source"))
+        self.is_builtin = mode == "builtin"
+        self.source = self.start(TikvCluster(place, "source", own_log_backup=self.is_builtin))
         if args.regions:
             self.client_go("split", self.source, "-rows", 5 * self.fifth, "-regions", args.regions)
         self.client = TxnClient(self.source.pd)
         self.sidecar = Sidecar(place, self.source, self.url)
-        self.sidecar.config.write_text(self.sidecar.config.read_text().replace('"2s"', '"10s"'))
+        config = self.sidecar.config.read_text().replace('"2s"', '"10s"')
+        self.sidecar.config.write_text(config.replace(f'store-address = "{self.source.store}"', 'source = "builtin"') if self.is_builtin else config)
 
     @staticmethod
     def start(cluster: Any) -> Any:
@@ -93,12 +101,12 @@ class Bench:
             self.load(first, count, *flags)
             self.wait_logged()
         rate = count * self.row_bytes / 1e6 / max(cost.own_cpu, 0.01)
-        cost.show(name, f"{rate:.1f} MB per CPU second")
+        cost.show(name, "" if self.is_builtin else f"{rate:.1f} MB per CPU second")
         return rate
 
     def append(self) -> None:
         first, count = 4 * self.fifth, self.fifth
-        if not self.released:
+        if not self.released or self.is_builtin:
             self.capture("capture, appended", first, count)
             return
         rate = self.capture("capture, appended", first, count // 2)
@@ -174,7 +182,8 @@ class Bench:
     def fill(self) -> tuple[int, pathlib.Path]:
         """Logs the last fifth between two snapshots. Returns a time after it, and the second snapshot."""
         self.load(0, 4 * self.fifth, "-one-phase")
-        run(self.program, "log", "start", "-u", self.source.pd, "--task-name", "bench", "-s", self.url, *LOG_START_FLAGS)
+        source = ["--source", "builtin"] if self.is_builtin else []
+        run(self.program, "log", "start", "-u", self.source.pd, "--task-name", "bench", "-s", self.url, *source, *LOG_START_FLAGS)
         self.serve(self.program)
         self.snapshot("snapshot of four fifths")
         self.append()
@@ -205,12 +214,18 @@ class Bench:
 
     def run(self) -> None:
         appended, whole = self.fill()
+        sparse = scattered = appended
+        if "sparse" in self.cases:
+            self.load(1, max(self.fifth // 20, 1), "-step", 100, "-seed", 2)
+            sparse = self.wait_logged()
         if {"scattered", "derived"} & set(self.cases):
             self.capture("capture, scattered", 0, self.fifth, "-step", 5, "-seed", 1)
-        scattered = self.wait_logged()
+            scattered = self.wait_logged()
         self.sidecar.stop()
         with ThreadPoolExecutor() as pool:
-            before, after = pool.map(lambda at: self.client_go("digest", self.source, at).output, (appended, scattered))
+            times = {appended, sparse, scattered}
+            digests = dict(zip(times, pool.map(lambda at: self.client_go("digest", self.source, at).output, times), strict=True))
+        before = digests[appended]
         if "verify-live" in self.cases:
             self.verify("verify live", "verify", "live", "-u", self.source.pd, "--at", appended, store=self.source.process)
         self.source.destroy()
@@ -220,14 +235,21 @@ class Bench:
             self.verify("verify restore", "verify", "restore", "--at", appended)
 
         baseline = self.baseline(whole)
-        if "appended" in self.cases:
-            show_restore("restore point, a fifth appended", self.compared_restore(appended, before), baseline)
-            self.last_scan.show("  for comparison, one scan of the result by client-go")
-        if "scattered" in self.cases:
-            show_restore("restore point, a fifth scattered", self.compared_restore(scattered, after), baseline)
-        if "checksum" in self.cases:
-            cost = self.compared_restore(int(whole.name), before, "--verify", "checksum")
-            show_restore("restore point, all in the snapshot, --verify checksum", cost, baseline, f"; read {cost.bytes_read / size_of(whole):.2%}")
+        checksum = "--verify", "checksum"
+        restores = {
+            "appended": ("a fifth appended", appended, before, ()),
+            "scattered": ("a fifth scattered", scattered, digests[scattered], ()),
+            "sparse": ("a hundredth scattered", sparse, digests[sparse], ()),
+            "snapshot": ("all in the snapshot", int(whole.name), before, ()),
+            "appended-checksum": ("a fifth appended, --verify checksum", appended, before, checksum),
+            "checksum": ("all in the snapshot, --verify checksum", int(whole.name), before, checksum),
+        }
+        for case, (title, at, expected, flags) in restores.items():
+            if case in self.cases:
+                cost = self.compared_restore(at, expected, *flags)
+                show_restore(f"restore point, {title}", cost, baseline, f"; read {cost.bytes_read / size_of(whole):.2%}" if flags else "")
+                if case == "appended":
+                    self.last_scan.show("  for comparison, one scan of the result by client-go")
         if "unsummarized" in self.cases:
             cost = self.compared_restore(appended, before, has_summaries=False)
             show_restore("restore point, a fifth appended, without summaries", cost, baseline)
@@ -254,11 +276,11 @@ def show_released(cost: Cost, own: Cost) -> None:
     cost.show("  released", f"{cost.seconds / own.seconds:.1f} times as long, {cost.own_cpu / own.own_cpu:.1f} times the CPU time")
 
 
-def measure(args: argparse.Namespace, row_bytes: int, released: str | None, cases: Callable[[Bench], None]) -> None:
+def measure(args: argparse.Namespace, mode: str, row_bytes: int, released: str | None, cases: Callable[[Bench], None]) -> None:
     place = Workplace(tempfile.mkdtemp(prefix="tikv-pitr-bench-"))
     print(HEADER, flush=True)
     try:
-        cases(Bench(place, args, row_bytes, released))
+        cases(Bench(place, args, mode, row_bytes, released))
     except BaseException:
         print(f"the logs are in {place.folder}")
         raise
@@ -275,6 +297,7 @@ def main(argv: list[str] | None = None) -> None:
     parser.add_argument("--gb", type=float, default=1, help="the size of all rows; the temporary directory needs five times as much")
     parser.add_argument("--regions", type=int, default=0, help="by default, TiKV divides the source by size")
     parser.add_argument("--row-bytes", type=int, nargs="+", default=[1000, 139])
+    parser.add_argument("--mode", nargs="+", choices=MODES, default=list(MODES), help="who writes the log")
     parser.add_argument("--only", nargs="+", choices=CASES, default=CASES, metavar="CASE", help=f"some of: {', '.join(CASES)}")
     overhead.add_arguments(parser)
     args = parser.parse_args(argv)
@@ -287,14 +310,14 @@ def main(argv: list[str] | None = None) -> None:
     for is_masked in [False, True] if has_sha else [False]:
         if is_masked:
             os.environ.update(WITHOUT_SHA)
-        for row_bytes in args.row_bytes:
+        for row_bytes, mode in itertools.product(args.row_bytes, args.mode):
             sha = "with" if has_sha and not is_masked else "without"
-            print(f"\n{args.gb} GB in rows of {row_bytes} bytes, {sha} SHA instructions; {version()}")
+            print(f"\n{args.gb} GB in rows of {row_bytes} bytes, {MODES[mode]}, {sha} SHA instructions; {version()}")
             if set(args.only) - {"audit", "overhead"}:
                 # Released versions use the instructions whatever the mask is.
-                measure(args, row_bytes, None if is_masked else os.environ.get("PITR_RELEASED"), Bench.run)
+                measure(args, mode, row_bytes, None if is_masked else os.environ.get("PITR_RELEASED"), Bench.run)
             if "audit" in args.only:
-                measure(args, row_bytes, None, Bench.audit)
+                measure(args, mode, row_bytes, None, Bench.audit)
 
 
 if __name__ == "__main__":

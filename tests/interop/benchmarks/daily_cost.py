@@ -16,7 +16,7 @@ from harness.months import DAY_SECONDS
 from harness.protected_cluster import CONFIRMED, RETENTION_DAYS, SMALL_STEP, TABLE, TAKEN, Programs, ProtectedCluster
 from harness.tidb_imitation import Tidb, index_key
 from harness.workplace import TARGET, say
-from interop.benchmarks import daily_processes
+from interop.benchmarks import daily_idle, daily_processes
 from interop.launchers.tikv_stores import processor_seconds
 
 CASES = "appended", "scattered", "idle", "tidb", "copy", "processes"
@@ -24,8 +24,9 @@ ROW_BYTES = 1000
 DAILY_SHARE = 0.01
 STEPS_A_DAY, INDEXES_A_DAY = 4, 10
 INDEXED_TABLE = TABLE + 1
-# For the summary and the audit, and then for retention, which would read the snapshot again after a longer step.
-STEPS_AFTER_SNAPSHOT = SMALL_STEP, SMALL_STEP, SMALL_STEP, 3600, 3600
+NOT_COMPARED = "a snapshot was not compared"
+# Retention runs hourly. After a longer step, it would not accept the audit's read as its proof.
+HOURLY_STEPS_AFTER_AUDIT = 2
 Figures = collections.defaultdict[str, float]
 
 
@@ -44,8 +45,7 @@ class Days:
         self.buckets = {"": it.bucket} | ({"copy: ": it.copy} if case == "copy" else {})
         # Sizes, multiplied by the days for which they lasted.
         self.integrals: Figures = collections.defaultdict(float)
-        self.snapshots = 0
-        self.small_steps: list[int] = []
+        self.hourly_steps = 0
 
     def step(self, seconds: int) -> None:
         it, days = self.it, seconds / DAY_SECONDS
@@ -58,9 +58,11 @@ class Days:
 
     def advance_to(self, seconds: int) -> None:
         while (left := seconds - self.it.seconds) > 0:
-            if (taken := self.it.logged(TAKEN)) > self.snapshots:
-                self.snapshots, self.small_steps = taken, list(STEPS_AFTER_SNAPSHOT)
-            self.step(min(left, self.small_steps.pop(0)) if self.small_steps else left)
+            if self.it.logged(CONFIRMED) + self.it.logged(NOT_COMPARED) < self.it.logged(TAKEN):
+                self.hourly_steps, left = HOURLY_STEPS_AFTER_AUDIT, min(left, SMALL_STEP)
+            elif self.hourly_steps:
+                self.hourly_steps, left = self.hourly_steps - 1, min(left, 3600)
+            self.step(left)
 
     def pass_day(self) -> None:
         it, steps = self.it, INDEXES_A_DAY if self.tidb else STEPS_A_DAY
@@ -73,7 +75,7 @@ class Days:
             changed = max(1, round(it.rows * DAILY_SHARE / steps))
             if self.case == "appended":
                 it.append(changed)
-            elif self.case != "idle":
+            else:
                 it.write(it.random.sample(range(it.rows), changed))
             if self.tidb:
                 self.tidb.add_index(INDEXED_TABLE, self.indexed_rows)
@@ -90,11 +92,11 @@ class Days:
         it, totals = self.it, self.integrals.copy()
         for prefix, bucket in self.buckets.items():
             totals.update({prefix + name: count for name, count in bucket.counts.copy().items()})
-        calls = re.findall(rb'tikv_grpc_msg_duration_seconds_count\{type="(?:kv_scan|coprocessor)"\} (\d+)', it.counter.page("/metrics"))
+        scanned = re.findall(rb"^tikv_pitr_playground_scanned_bytes (\d+)", it.counter.page("/metrics"), re.M)
         totals.update({
             "CPU seconds of serve": processor_seconds(it.serve),
             "CPU seconds of the playground": processor_seconds(it.cluster.process),
-            "scan requests at the store": sum(map(int, calls)),
+            "returned by scans": sum(map(int, scanned)),
             "snapshots taken": it.logged(TAKEN),
             "snapshots that confirm the log": it.logged(CONFIRMED),
             "seconds of real time": time.monotonic(),
@@ -109,10 +111,8 @@ class Days:
             "tidb": ["--set=unlogged-check-interval=1s"],
         }
         it.protect(*flags.get(self.case, []))
-        if self.tidb:
-            # The first test restore needs some log before the first ingest.
-            for _ in range(2):
-                it.step(SMALL_STEP)
+        # Puts the snapshots into the middle of a day, so that each is counted together with its checks.
+        self.advance_to(DAY_SECONDS // 2)
         totals = [self.totals()]
         for number in range(1, days + 1):
             self.pass_day()
@@ -142,13 +142,11 @@ class Days:
                 row(verb, both_kinds(daily, verb), f"{verb}_bytes", snapshot)
                 for kind in "data", "metadata":
                     row(f"  {kind}", daily[f"{verb} {kind}"], unit=snapshot)
-            row(f"{prefix}requests", daily[f"{prefix}requests"], f"{prefix}requests")
-        row("scanned (measured: snapshots only)", daily["snapshots taken"] * snapshot, "scanned_bytes", snapshot)
+            row(f"{prefix}requests for data", daily[f"{prefix}requests data"], f"{prefix}requests")
+            row(f"{prefix}requests for metadata", daily[f"{prefix}requests metadata"])
+        row("scanned by the store", daily["snapshots taken"] * snapshot + daily["returned by scans"], "scanned_bytes", snapshot)
         row("CPU seconds of serve", daily["CPU seconds of serve"], "cpu_seconds")
-        for title in (
-            "CPU seconds of the playground", "scan requests at the store", "snapshots taken", "snapshots that confirm the log",
-            "snapshots retained", "seconds of real time",
-        ):
+        for title in "CPU seconds of the playground", "snapshots taken", "snapshots that confirm the log", "snapshots retained", "seconds of real time":
             row(title, daily[title])
         row("peak RSS in MiB", int(re.findall(r"VmHWM:\s+(\d+)", pathlib.Path(f"/proc/{it.serve.pid}/status").read_text())[0]) / 1024)
         if predicted:
@@ -172,21 +170,25 @@ def main(argv: list[str] | None = None) -> None:
     parser.add_argument("--mb", type=float, default=50, help="size of the data")
     parser.add_argument("--regions", type=int, default=25, help="number of its regions")
     parser.add_argument("--days", type=int, default=3 * RETENTION_DAYS, help="simulated days")
+    parser.add_argument("--idle-seconds", type=int, default=1800, help="real time for which the case `idle` is measured")
     parser.add_argument("--set", action="append", default=[], metavar="KEY=VALUE", help="another setting of serve")
     parser.add_argument("--keep", action="store_true", help="keep the logs after a success too")
     shared = parser.add_argument_group("the case `processes`")
-    shared.add_argument("--shared-mib", type=int, default=512, help="uncompressed size of the data")
+    shared.add_argument("--shared-mib", type=int, default=256, help="uncompressed size of the data")
     shared.add_argument("--processes", type=int, default=8, help="processes that share the jobs")
-    shared.add_argument("--read-seconds", type=float, default=120, help="time in which the connection of one process transfers a snapshot")
+    shared.add_argument("--read-seconds", type=float, default=240, help="time in which the connection of one process transfers a snapshot")
     args = parser.parse_args(argv)
 
     for case in args.only:
         folder = pathlib.Path(tempfile.mkdtemp(prefix=f"tikv-pitr-day-{case}-"))
         say(f"the logs are in {folder}, which remains after a failure")
         with contextlib.ExitStack() as stack:
-            it = ProtectedCluster(stack, folder, Programs(args.program, args.playground, args.set))
+            kind = daily_idle.InRealTime if case == "idle" else ProtectedCluster
+            it = kind(stack, folder, Programs(args.program, args.playground, args.set))
             if case == "processes":
                 daily_processes.measure(it, args)
+            elif case == "idle":
+                daily_idle.measure(it, args)
             else:
                 Days(it, case, args).measure()
         say(f"{case}: the restore equals the source")

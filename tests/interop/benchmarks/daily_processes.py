@@ -8,7 +8,7 @@ import time
 from harness.protected_cluster import CONFIRMED, SMALL_STEP, SUMMARIZED, Process, ProtectedCluster
 from harness.workplace import end
 
-REGIONS, ROW_BYTES, RANDOM_BYTES = 64, 32 << 10, 512
+REGIONS, ROW_BYTES, RANDOM_BYTES = 32, 32 << 10, 512
 HELPER_START_SECONDS = 5
 # By job: the step of the clock that starts it, and the line that ends it.
 JOBS = {"summary": (60, SUMMARIZED), "audit": (SMALL_STEP, CONFIRMED)}

@@ -2,7 +2,8 @@
 //! same, names of our own elsewhere. Made by the store's server, counted into by its services.
 
 use prometheus::{
-    Encoder, HistogramOpts, HistogramVec, IntGauge, IntGaugeVec, Opts, Registry, TextEncoder,
+    Encoder, HistogramOpts, HistogramVec, IntCounter, IntGauge, IntGaugeVec, Opts, Registry,
+    TextEncoder,
 };
 
 use crate::cdc::hub::{Hub, Stage};
@@ -13,6 +14,7 @@ pub(crate) struct StoreMetrics {
     registry: Registry,
     /// Count and duration of the commands of clients, by kind.
     requests: HistogramVec,
+    pub scanned_bytes: IntCounter,
     regions: IntGaugeVec,
     captured: IntGauge,
     subscriptions: IntGaugeVec,
@@ -28,6 +30,10 @@ impl StoreMetrics {
                     "Duration of the commands of clients, by kind",
                 ),
                 &["type"],
+            )?,
+            scanned_bytes: IntCounter::new(
+                "tikv_pitr_playground_scanned_bytes",
+                "Keys and values that scans have returned",
             )?,
             regions: IntGaugeVec::new(
                 Opts::new(
@@ -50,6 +56,7 @@ impl StoreMetrics {
         };
         let registry = &metrics.registry;
         registry.register(Box::new(metrics.requests.clone()))?;
+        registry.register(Box::new(metrics.scanned_bytes.clone()))?;
         registry.register(Box::new(metrics.regions.clone()))?;
         registry.register(Box::new(metrics.captured.clone()))?;
         registry.register(Box::new(metrics.subscriptions.clone()))?;

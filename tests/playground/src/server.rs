@@ -282,8 +282,7 @@ impl StoreServer {
         // Go clients call a store down after one failure unless it answers health checks.
         let (_reporter, health) = tonic_health::server::health_reporter();
         let upkeep = import.upkeep();
-        let commands =
-            StoreService::server(store.clone(), self.metrics.requests(), TimeGuard::new(host));
+        let commands = StoreService::server(store.clone(), &self.metrics, TimeGuard::new(host));
         let services = Routes::new(health)
             .add_service(commands)
             .add_service(ChangeDataServer::new(cdc))

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use pitr_endpoint::store::service::Commands;
 use pitr_proto::kvrpcpb::*;
-use prometheus::HistogramVec;
+use prometheus::{HistogramVec, IntCounter};
 use tonic::Status;
 
 use self::checksum::WithChecksum;
@@ -16,20 +16,27 @@ use self::time::{Raised, Timed};
 use super::kernel::Store;
 use super::ops::pessimistic::pessimistic_lock;
 use super::{read, scan};
+use crate::metrics::StoreMetrics;
 
 /// The service of a store.
 pub struct StoreService {
     store: Arc<Store>,
     requests: HistogramVec,
+    scanned_bytes: IntCounter,
     time: TimeGuard,
 }
 
 impl StoreService {
     /// Serves a store and counts its commands.
-    pub fn server(store: Arc<Store>, requests: HistogramVec, time: TimeGuard) -> WithChecksum {
+    pub(crate) fn server(
+        store: Arc<Store>,
+        metrics: &StoreMetrics,
+        time: TimeGuard,
+    ) -> WithChecksum {
         let service = StoreService {
             store,
-            requests,
+            requests: metrics.requests(),
+            scanned_bytes: metrics.scanned_bytes.clone(),
             time,
         };
         WithChecksum::new(Arc::new(service))
@@ -83,6 +90,13 @@ macro_rules! commands {
                 }
             )*
 
+            async fn kv_scan(&self, request: ScanRequest) -> Result<ScanResponse, Status> {
+                let response = self.run("kv_scan", request, |store, req| scan::scan(store, req)).await?;
+                let sizes = response.pairs.iter().map(|pair| pair.key.len() + pair.value.len());
+                self.scanned_bytes.inc_by(sizes.sum::<usize>() as u64);
+                Ok(response)
+            }
+
             async fn kv_pessimistic_lock(
                 &self,
                 request: PessimisticLockRequest,
@@ -95,7 +109,6 @@ macro_rules! commands {
 
 commands! {
     kv_get(GetRequest) -> GetResponse = |store, req| read::get(store, req);
-    kv_scan(ScanRequest) -> ScanResponse = |store, req| scan::scan(store, req);
     kv_prewrite(PrewriteRequest) -> PrewriteResponse = Store::prewrite;
     kv_pessimistic_rollback(PessimisticRollbackRequest) -> PessimisticRollbackResponse = Store::pessimistic_rollback;
     kv_txn_heart_beat(TxnHeartBeatRequest) -> TxnHeartBeatResponse = Store::txn_heart_beat;
