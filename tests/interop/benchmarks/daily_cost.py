@@ -25,6 +25,8 @@ DAILY_SHARE = 0.01
 STEPS_A_DAY, INDEXES_A_DAY = 4, 10
 INDEXED_TABLE = TABLE + 1
 NOT_COMPARED = "a snapshot was not compared"
+# Starts the summary before the audit, as in real time. Otherwise the audit would read the new snapshot too.
+SUMMARY_STEP = 60
 # Retention runs hourly. After a longer step, it would not accept the audit's read as its proof.
 HOURLY_STEPS_AFTER_AUDIT = 2
 Figures = collections.defaultdict[str, float]
@@ -45,7 +47,7 @@ class Days:
         self.buckets = {"": it.bucket} | ({"copy: ": it.copy} if case == "copy" else {})
         # Sizes, multiplied by the days for which they lasted.
         self.integrals: Figures = collections.defaultdict(float)
-        self.hourly_steps = 0
+        self.snapshots = self.hourly_steps = 0
 
     def step(self, seconds: int) -> None:
         it, days = self.it, seconds / DAY_SECONDS
@@ -58,8 +60,11 @@ class Days:
 
     def advance_to(self, seconds: int) -> None:
         while (left := seconds - self.it.seconds) > 0:
-            if self.it.logged(CONFIRMED) + self.it.logged(NOT_COMPARED) < self.it.logged(TAKEN):
-                self.hourly_steps, left = HOURLY_STEPS_AFTER_AUDIT, min(left, SMALL_STEP)
+            taken = self.it.logged(TAKEN)
+            if taken > self.snapshots:
+                self.snapshots, self.hourly_steps, left = taken, HOURLY_STEPS_AFTER_AUDIT, min(left, SUMMARY_STEP)
+            elif self.it.logged(CONFIRMED) + self.it.logged(NOT_COMPARED) < taken:
+                left = min(left, SMALL_STEP)
             elif self.hourly_steps:
                 self.hourly_steps, left = self.hourly_steps - 1, min(left, 3600)
             self.step(left)
