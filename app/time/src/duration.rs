@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use crate::characters;
+
 const HOUR: Duration = Duration::from_secs(3600);
 const DAY: Duration = Duration::from_secs(24 * 3600);
 const WEEK: Duration = Duration::from_secs(7 * 24 * 3600);
@@ -86,7 +88,7 @@ fn units(text: &str) -> Vec<(String, Duration)> {
 
 /// Splits a text into runs of letters and runs of other characters.
 fn tokens(text: &str) -> Vec<String> {
-    let characters: Vec<char> = text.chars().collect();
+    let characters: Vec<char> = characters::normalized(text).chars().collect();
     characters
         .chunk_by(|a, b| a.is_alphabetic() == b.is_alphabetic())
         .map(String::from_iter)
@@ -114,6 +116,7 @@ mod tests {
     fn unambiguous_units_ignore_case_and_earlier_forms_keep_their_meaning() {
         for (text, seconds) in [
             ("7D", 604_800),
+            ("７ｄ", 604_800),
             ("1W", 604_800),
             ("24H", 86_400),
             ("2 Days", 172_800),

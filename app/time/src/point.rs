@@ -6,11 +6,12 @@
 
 use std::time::Duration;
 
-use jiff::Timestamp;
+use jiff::{Timestamp, Zoned};
 use pitr_format::Ts;
 
+use crate::characters::normalized;
 use crate::duration::{DurationScale, duration_warning, parse_duration};
-use crate::wall_clock::{self, Here, to_paste};
+use crate::wall_clock::{self, Here};
 use crate::zone::{UnknownZone, local_clock};
 
 /// A point as it was written; [`Point::resolve`] makes a ts of it.
@@ -32,7 +33,7 @@ pub enum TimeError {
     /// None of the forms.
     #[error(
         "`{0}` is not a point in time: write it like `{now}` (now), `20:48` or `-10m`, or give a TSO or `latest`",
-        now = to_paste(&local_clock())
+        now = local_clock().strftime("%F %T%:z")
     )]
     Unknown(String),
     /// Digits, but too many or too few.
@@ -76,7 +77,7 @@ pub enum TimeError {
         /// Which name is wrong.
         reason: UnknownZone,
     },
-    /// The abbreviation of a time zone that may mean several.
+    /// An unknown abbreviation or remark, which may name a time zone.
     #[error(
         "`{text}`: the time zone `{zone}` is unknown. Replace it with the UTC offset; if the time is local to this \
          machine, use `{paste}`"
@@ -113,15 +114,26 @@ pub enum TimeError {
         /// By the clock after it.
         later: String,
     },
+    /// `10:00 UTC (UTC+8)`
+    #[error("`{0}` has time zones with different offsets: remove the wrong one")]
+    ConflictingZones(String),
+    /// A printed point of which only one form was edited.
+    #[error("`{0}` contains different points in time: specify only one of them")]
+    ConflictingTimes(String),
     /// `latest` without any checkpoint.
     #[error("`latest` means the newest checkpoint of the archive, and it has none")]
     NoLatest,
 }
 
 impl Point {
-    /// The [warning](duration_warning) for the duration of a relative time.
+    /// The [warning](duration_warning) for the duration of a relative time, or what was ignored or assumed in another time.
     pub fn warning(text: &str, scale: DurationScale) -> Option<String> {
-        duration_warning(relative_part(&wall_clock::as_typed(text))?, scale)
+        if let Some(span) = relative_part(&normalized(text)) {
+            return duration_warning(span, scale);
+        }
+        let here = Here::now();
+        let warnings = wall_clock::read(text, &here).ok()?.warnings;
+        (!warnings.is_empty() && read_repeated(text, &here).is_none()).then(|| warnings.join("; "))
     }
 
     /// Reads any of the forms.
@@ -166,37 +178,75 @@ fn read_ahead_at(text: &str, here: &Here) -> Result<(Point, bool), TimeError> {
 }
 
 fn read_at(text: &str, here: &Here) -> Result<(Point, bool), TimeError> {
-    let text = &wall_clock::as_typed(text)[..];
+    read_repeated(text, here).unwrap_or_else(|| read_single(text, here))
+}
+
+/// Reads one point in several forms, as commands print it: `TSO (LOCAL; UTC)`, `TSO LOCAL`, or a part of these.
+fn read_repeated(given: &str, here: &Here) -> Option<Result<(Point, bool), TimeError>> {
+    let mut text = normalized(given);
+    if let Some((first, rest)) = text.split_once(' ')
+        && matches!(read_number(first, given), Some(Ok((Point::Tso(_), _))))
+    {
+        text = format!("{first};{rest}");
+    }
+    text.find(['(', ')', ';'])?;
+
+    let mut forms = Vec::new();
+    for form in text
+        .split(['(', ')', ';'])
+        .filter(|form| !form.trim().is_empty())
+    {
+        let (point, is_open) = read_single(form, here).ok()?;
+        let ms = match point {
+            Point::Tso(ts) => ts.physical_ms(),
+            Point::Instant(ms) => ms,
+            Point::Ago(_) | Point::Latest => return None,
+        };
+        forms.push((point, is_open, ms));
+    }
+    // A TSO is the most precise form.
+    let (best, is_open, ms) = forms
+        .iter()
+        .min_by_key(|(point, ..)| matches!(point, Point::Instant(_)))?;
+    let agree = forms
+        .iter()
+        .all(|(point, ..)| point == best || *point == Point::Instant(*ms));
+    let point = agree.then(|| (best.clone(), *is_open));
+    Some(point.ok_or_else(|| TimeError::ConflictingTimes(given.to_owned())))
+}
+
+fn read_single(given: &str, here: &Here) -> Result<(Point, bool), TimeError> {
+    let text = &normalized(given)[..];
     if text == "latest" {
         return Ok((Point::Latest, false));
     }
     if let Some(span) = relative_part(text) {
         // `-10M` is ten months, and often meant as minutes.
         let is_open = span.contains('M');
-        let span = parse_duration(span).map_err(|_| unknown(text))?;
+        let span = parse_duration(span).map_err(|_| unknown(given))?;
         return Ok((Point::Ago(span), is_open));
     }
     // `date -d` and systemd write Unix time with an `@`.
-    if let Some(number) = read_number(text.strip_prefix('@').unwrap_or(text)) {
+    if let Some(number) = read_number(text.strip_prefix('@').unwrap_or(text), given) {
         return number;
     }
     let (at, is_open) = match parse_instant(text) {
         Some(at) => (at, false),
-        None => (wall_clock::read(text, here)?.timestamp(), true),
+        None => (wall_clock::read(given, here)?.at.timestamp(), true),
     };
-    let ms = u64::try_from(at.as_millisecond()).map_err(|_| unknown(text))?;
+    let ms = u64::try_from(at.as_millisecond()).map_err(|_| unknown(given))?;
     Ok((Point::Instant(ms), is_open))
 }
 
 /// Numbers are told apart by their digits: a TSO has 18 from 1982 to 2090, and Unix time in each of its units has another
-/// count from 2001 to 2286. `None` if the text is no number.
-fn read_number(text: &str) -> Option<Result<(Point, bool), TimeError>> {
+/// count from 2001 to 2286. `None` if the text is no number. Errors quote `given`.
+fn read_number(text: &str, given: &str) -> Option<Result<(Point, bool), TimeError>> {
     let is_digits = |text: &str| !text.is_empty() && text.bytes().all(|b| b.is_ascii_digit());
     let (whole, fraction) = text.split_once('.').unwrap_or((text, "0"));
     if !is_digits(whole) || !is_digits(fraction) {
         let number = text.replace(',', ".").parse::<f64>();
         let is_rounded = number.is_ok_and(|number| number.is_finite() && number >= 1e17);
-        return is_rounded.then(|| Err(TimeError::RoundedNumber(text.to_owned())));
+        return is_rounded.then(|| Err(TimeError::RoundedNumber(given.to_owned())));
     }
     let is_whole = whole == text;
     let number = whole.parse::<u64>().ok();
@@ -215,16 +265,20 @@ fn read_number(text: &str) -> Option<Result<(Point, bool), TimeError>> {
         (13, Some(ms)) => unix(ms),
         (16, Some(micros)) if is_whole => unix(micros / 1000),
         (19, Some(nanos)) if is_whole => unix(nanos / 1_000_000),
-        _ if is_whole => Err(TimeError::UnknownNumber(text.to_owned())),
-        _ if whole.len() >= 18 => Err(TimeError::RoundedNumber(text.to_owned())),
+        _ if is_whole => Err(TimeError::UnknownNumber(given.to_owned())),
+        _ if whole.len() >= 18 => Err(TimeError::RoundedNumber(given.to_owned())),
         // `20.48`
-        _ => Err(unknown(text)),
+        _ => Err(unknown(given)),
     })
 }
 
 /// RFC 3339, or BR's form with a blank and an offset without colon; seconds may be left out. A blank may stand before the
 /// offset, as `br log status` prints it.
 fn parse_instant(text: &str) -> Option<Timestamp> {
+    // A `Timestamp` would ignore a zone in brackets that contradicts the offset.
+    if text.contains('[') && text.parse::<Zoned>().is_err() {
+        return None;
+    }
     if let Ok(at) = text.parse::<Timestamp>() {
         return Some(at);
     }
@@ -470,6 +524,128 @@ mod tests {
     }
 
     #[test]
+    fn a_zone_in_parentheses_is_applied() {
+        for time in [
+            "10:00:00 (UTC+8)",
+            "10:00(GMT +08:00)",
+            "１０：００（ＵＴＣ＋８）",
+            "10:00（北京时间）",
+            "10:00（北京时间，UTC+8）",
+            "10:00【东八区】",
+            "北京时间10点",
+            "10:00 CST (China Standard Time)",
+            "10:00 (Asia/Shanghai",
+            "10:00 (Hong Kong time)",
+            "11:00 (JST)",
+            "11:00 日本時間",
+            "07:30 (UTC+5:30)",
+            "01:00 (-01:00)",
+            "02:00 (utc)",
+            "03:00 (local time)",
+            "(Sun) 3:00 (UTC+13) PM",
+        ] {
+            let text = format!("2026-12-06 {time}");
+            assert_eq!(
+                in_berlin(&text),
+                Ok(("2026-12-06T02:00:00Z".to_owned(), true)),
+                "{text}"
+            );
+            assert_eq!(Point::warning(&text, DurationScale::Any), None, "{text}");
+        }
+    }
+
+    #[test]
+    fn a_part_that_cannot_be_applied_is_reported() {
+        for (text, reason) in [
+            ("10:00 UTC CET", "different offsets"),
+            ("10:00 +0100 UTC", "different offsets"),
+            ("2026-12-06T10:00:00Z（北京时间）", "different offsets"),
+            ("2026-12-06T10:00:00+01:00[Asia/Tokyo]", "different offsets"),
+            ("10:00（莫斯科时间）", "`莫斯科时间` is unknown"),
+            ("10:00 (UTC+25)", "`UTC+25` is unknown"),
+            ("10:00 (CST)", "10:00:00+08:00"),
+            ("12/11/2026 10:00 JST", "`2026-11-12 10:00:00 (JST)`"),
+            (
+                "470629699633807361 (2020-01-01T00:00:00Z)",
+                "different points",
+            ),
+            ("470629699633807361 470629699633807362", "different points"),
+        ] {
+            let error = in_berlin(text).unwrap_err().to_string();
+            assert!(error.contains(text) && error.contains(reason), "{error}");
+        }
+        let browser = "Sun Dec 06 2026 10:00:00 GMT+0300 (Москва, стандартное время)";
+        assert_eq!(in_berlin(browser).unwrap().0, "2026-12-06T07:00:00Z");
+        let warning = Point::warning(browser, DurationScale::Any).unwrap();
+        assert!(warning.contains("Москва"), "{warning}");
+    }
+
+    #[test]
+    fn times_are_read_in_other_languages() {
+        let shanghai = here("2026-12-06T23:30:00[Asia/Shanghai]");
+        let read = |text| read_by(read_at, &shanghai, text).map(|(at, _)| at);
+        // The output of `date`, `date +%c` and `date +%r` with the locales of glibc.
+        let chinese = "2026年 12月 06日 星期日 14:05:09 CST";
+        for text in [
+            chinese,
+            "2026年12月06日 星期日 14时05分09秒",
+            "西元2026年12月06日 (週日) 14時05分09秒 CST",
+            "下午 02时05分09秒",
+            "2026年 12月  6日 日曜日 14:05:09 CST",
+            "午後02時05分09秒",
+            "2026. 12. 06. (일) 14:05:09 CST",
+            "2026년 12월 06일 (일) 오후 02시 05분 09초",
+            "So 6. Dez 14:05:09 CST 2026",
+            "dim. 06 déc. 2026 14:05:09 CST",
+            "dom 06 dic 2026 14:05:09 CST",
+            "Вс 06 дек 2026 14:05:09 CST",
+            "Sunday 06 December 2026 02:05:09 PM CST",
+        ] {
+            assert_eq!(read(text), Ok("2026-12-06T06:05:09Z".to_owned()), "{text}");
+        }
+        for (text, utc) in [
+            ("下午2:05", "12-06T06:05"),
+            ("14时05分", "12-06T06:05"),
+            ("2026/12/6 下午14:05", "12-06T06:05"),
+            ("12月5号晚上8点半", "12-05T12:30"),
+            ("2026 年 12 月 5 日 中午 11 点 5 分", "12-05T03:05"),
+            ("凌晨12:30", "12-05T16:30"),
+            ("mar 03 mar 2026 14:05", "03-03T06:05"),
+        ] {
+            assert_eq!(read(text), Ok(format!("2026-{utc}:00Z")), "{text}");
+        }
+        let abroad = wall_clock::read(chinese, &here("2026-12-18T17:30:00[UTC]")).unwrap();
+        assert_eq!(abroad.at.timestamp().to_string(), "2026-12-06T06:05:09Z");
+        assert!(abroad.warnings[0].contains("China Standard Time"));
+    }
+
+    #[test]
+    fn a_printed_point_can_be_pasted_whole_or_in_part() {
+        for zone in ["UTC", "Asia/Kathmandu", "America/St_Johns"] {
+            let shown = pitr_capture::time::show_in(NOW, TimeZone::get(zone).unwrap());
+            let (tso, local, utc) = (shown.tso, &shown.local, &shown.utc);
+            for text in [
+                shown.to_string(),
+                format!("{tso} {local}"),
+                format!("{local} ({tso})"),
+            ] {
+                assert_eq!(resolved(&text), NOW, "{text}");
+            }
+            for text in [
+                format!("({local}; {utc})"),
+                format!("{local};"),
+                format!("`{utc}`"),
+            ] {
+                assert_eq!(resolved(&text), Ts::compose(NOW.physical_ms(), 0), "{text}");
+            }
+            assert_eq!(
+                resolved(&shown.to_second()).physical_ms(),
+                1_795_313_719_000
+            );
+        }
+    }
+
+    #[test]
     fn a_time_of_day_in_the_hour_of_a_clock_change_is_the_last_one_that_was_shown() {
         let read = |now: &str, text: &str| {
             let now = format!("{now}[Europe/Berlin]");
@@ -538,7 +714,7 @@ mod tests {
         }
 
         #[test]
-        fn any_text_is_answered(text in "[-+0-9:/., TZAPMapmUCGt\\[(%\\PC]{0,30}") {
+        fn any_text_is_answered(text in "[-+0-9:/., TZAPMapmUCGt\\[(%\\PC]{0,30}|[-+0-9:(); 年月日时分秒周T]{0,20}") {
             let _ = Point::read(&text);
         }
     }
@@ -583,7 +759,10 @@ mod tests {
     fn an_error_contains_a_time_that_is_accepted() {
         for (text, pastes) in [
             ("2026-12-17", &["2026-12-17 00:00:00+01:00"][..]),
-            ("2026-12-17 20:48 EST", &["2026-12-17 20:48:00-05:00"]),
+            (
+                "2026-07-17 20:48:00.25 EST",
+                &["2026-07-17 20:48:00.25-05:00"],
+            ),
             ("2026-12-17 20:48 CEST", &["2026-12-17 20:48:00+02:00"]),
             ("2026-12-17 20:48 XYZT", &["2026-12-17 20:48:00+01:00"]),
             (
@@ -636,8 +815,16 @@ mod tests {
             "Mon Dec 11 10:00 2026",
             "10:00 11:00",
             "10:00 AM PM",
-            "10:00 UTC CET",
-            "10:00 +0100 UTC",
+            "10:00 +1:2",
+            "10:00 (UTC) yesterday",
+            "6 marras 2026 10:00",
+            "２０２６年13月6日 14时05分",
+            "2026年12月06日 星期一 14:05",
+            "26年12月 14:05",
+            "14时09秒",
+            "晚上12点",
+            "上午14:05",
+            "－１０",
             "Feb 30 10:00",
             "10:00 +\u{20AC}1",
             "10:00 ++1",

@@ -1,15 +1,15 @@
 //! Times as a clock on the wall shows them, and as they are copied from chats, spreadsheets, browsers and log files.
 //!
-//! A text is split into words: a date, a time of day, AM or PM, a time zone. Whatever is left open is taken from this
-//! machine; whatever may mean two moments is an error that shows both.
+//! What the [words](crate::words) leave open is taken from this machine. An ambiguous time is an error that lists its meanings.
 
-use jiff::civil::{Date, DateTime, Time};
-use jiff::tz::{AmbiguousOffset, Offset, TimeZone};
+use jiff::civil::{DateTime, Time};
+use jiff::tz::{AmbiguousOffset, TimeZone};
 use jiff::{Timestamp, Zoned};
 
-use crate::abbreviations;
 use crate::point::{TimeError, unknown};
+use crate::words::{Words, Zone};
 use crate::zone::{UnknownZone, by_name, local_zone};
+use crate::{abbreviations, languages};
 
 /// The present on this machine.
 pub(super) struct Here {
@@ -37,281 +37,75 @@ impl Here {
     }
 }
 
-/// The text in ASCII where it only looks different: full-width characters, dashes and blanks of other alphabets and
-/// programs, and invisible marks.
-pub(super) fn as_typed(text: &str) -> String {
-    let plain: String = text
-        .chars()
-        .filter_map(|c| match c {
-            // Full-width forms stand in the order of ASCII.
-            '\u{FF01}'..='\u{FF5E}' => char::from_u32(u32::from(c) - 0xFEE0),
-            '\u{2010}'..='\u{2015}' | '\u{2212}' => Some('-'),
-            '\u{AD}' | '\u{200B}'..='\u{200F}' | '\u{202A}'..='\u{202E}' => None,
-            '\u{2060}'..='\u{2069}' | '\u{FEFF}' => None,
-            // `2026年12月26日`
-            '年' | '月' => Some('-'),
-            '日' => Some(' '),
-            other => Some(other),
-        })
-        .collect();
-    plain.split_whitespace().collect::<Vec<_>>().join(" ")
+/// A time, and what had to be ignored or assumed to read it.
+pub(super) struct Reading {
+    pub at: Zoned,
+    pub warnings: Vec<String>,
 }
 
-/// The moment that a text means, as [`as_typed`] gives it.
-pub(super) fn read(text: &str, here: &Here) -> Result<Zoned, TimeError> {
+/// Reads a date and a time of day, or the latter alone.
+pub(super) fn read(text: &str, here: &Here) -> Result<Reading, TimeError> {
     let words = Words::of(text, here.now).ok_or_else(|| unknown(text))?;
-    let zone = match &words.zone {
-        Some(Zone::Known(zone)) => zone.clone(),
-        _ => here.zone.clone().map_err(|reason| TimeError::NoLocalZone {
+    let local = || {
+        here.zone.clone().map_err(|reason| TimeError::NoLocalZone {
             text: text.to_owned(),
             reason,
-        })?,
+        })
     };
+    let (mut zones, mut names) = (Vec::new(), Vec::new());
+    for zone in &words.zones {
+        match zone {
+            Zone::Known(zone) => zones.push(zone.clone()),
+            Zone::Local => zones.push(local()?),
+            Zone::Abbreviation(name) => names.push(name.as_str()),
+        }
+    }
+    // An offset also selects one of the two times of a clock change.
+    zones.sort_by_key(|zone| zone.to_fixed_offset().is_err());
     let clock = Clock {
         text,
-        zone,
-        abbreviation: match words.zone {
-            Some(Zone::Abbreviation(word)) => Some(word),
-            _ => None,
-        },
+        zone: zones.first().cloned().map_or_else(local, Ok)?,
+        abbreviation: names.first().copied(),
     };
-    let at = match (&words.days[..], words.time) {
-        ([], None) => return Err(unknown(text)),
-        ([], Some(time)) => clock.last_time(time, here.now)?,
-        ([day], Some(time)) => clock.moment(day.to_datetime(time))?,
-        ([day], None) => {
-            return Err(TimeError::NoTime {
-                text: text.to_owned(),
-                paste: clock.paste(day.to_datetime(Time::midnight())),
-            });
-        }
-        ([day_first, month_first, ..], time) => {
-            let time = time.unwrap_or(Time::midnight());
-            return Err(TimeError::TwoDays {
-                text: text.to_owned(),
-                day_first: clock.paste(day_first.to_datetime(time)),
-                month_first: clock.paste(month_first.to_datetime(time)),
-            });
-        }
+    // A remark may name a zone, so it can be ignored only if the zone is known without it.
+    if let ([], [remark, ..], Some(_)) = (&words.zones[..], &words.remarks[..], words.time) {
+        return Err(clock.unknown_zone(remark, &clock.read(&words, here.now)?));
+    }
+    let mut reading = match clock.abbreviation {
+        Some(name) if zones.is_empty() => clock.read_abbreviated(name, &words, here.now)?,
+        _ => clock.read(&words, here.now)?.into(),
     };
-    clock.refuse_foreign_zone(&at, words.days.is_empty().then_some(here.now))?;
-    Ok(at)
-}
 
-/// What the words of a text mean.
-#[derive(Default)]
-struct Words<'a> {
-    /// More than one if day and month can be taken for each other.
-    days: Vec<Date>,
-    time: Option<Time>,
-    zone: Option<Zone<'a>>,
-}
-
-enum Zone<'a> {
-    /// UTC, an offset or a name of the IANA database.
-    Known(TimeZone),
-    /// `CET`, which says something only about a time of this machine.
-    Abbreviation(&'a str),
-}
-
-impl Zone<'_> {
-    /// Whether `name` may be another name of this offset.
-    fn agrees_with(&self, name: &Zone<'_>) -> bool {
-        match (self, name) {
-            (Zone::Known(offset), Zone::Known(name)) => {
-                offset.to_fixed_offset().ok() == name.to_fixed_offset().ok()
-            }
-            _ => true,
+    let at = &reading.at;
+    let mut ignored = words.remarks.clone();
+    let mut agree = zones.iter().all(|zone| has_offset_of(zone, at));
+    for name in names.into_iter().filter(|name| !names_zone_of(name, at)) {
+        match &abbreviations::meanings(name)[..] {
+            [] => ignored.push(name.to_owned()),
+            meanings => agree &= meanings.iter().any(|(_, offset)| *offset == at.offset()),
         }
     }
+    if !agree {
+        return Err(TimeError::ConflictingZones(text.to_owned()));
+    }
+    let warning = |part| format!("`{part}` is not a known time zone, and is ignored");
+    reading.warnings.extend(ignored.iter().map(warning));
+    Ok(reading)
 }
 
-impl<'a> Words<'a> {
-    /// `None` if one of them is none of these, or if there are two of a kind.
-    fn of(text: &'a str, now: Timestamp) -> Option<Self> {
-        // Browsers spell the name of the zone out in parentheses behind its offset.
-        let text = text.split('(').next().unwrap_or_default();
-        let mut found = Words::default();
-        let (mut clock, mut half) = (None, None);
-        let mut date = Vec::new();
-        let mut has_offset = false;
-        // Log files put times into brackets.
-        let mut rest: Vec<&str> = text.split([' ', '[', ']']).rev().collect();
-        while let Some(word) = rest.pop() {
-            // Browsers have a comma behind the date, or the word `at`.
-            let word = word.trim_end_matches(',');
-            // Go appends the reading of the monotonic clock.
-            if word.is_empty() || word == "at" || word.starts_with("m=") {
-                continue;
-            }
-            if let Some((day, time)) = split_access_log_time(word) {
-                rest.extend([time, day]);
-            } else if word.contains(':') && clock.is_none() && word.starts_with(is_digit) {
-                // `2026-12-20T23:46`, `23:46+01:00`, `11:46pm`
-                let (day, time) = word.split_once(['T', 't']).unwrap_or(("", word));
-                let end = time.find(|c: char| !is_digit(c) && !":.,".contains(c));
-                let (time, behind) = time.split_at(end.unwrap_or(time.len()));
-                clock = Some(time.replace(',', "."));
-                rest.extend([behind, day]);
-            } else if let Some(is_pm) = half_of_day(word) {
-                if half.replace(is_pm).is_some() {
-                    return None;
-                }
-            } else if is_date_word(word) {
-                date.push(word);
-            } else if let Some(first) = &found.zone {
-                // Go prints the abbreviation after the offset: `+0800 CST`.
-                if !has_offset || !first.agrees_with(&zone(word)?) {
-                    return None;
-                }
-            } else {
-                found.zone = Some(zone(word)?);
-                has_offset = word.starts_with(['+', '-']);
-            }
-        }
-        if let Some(clock) = clock {
-            found.time = Some(time_of_day(&clock, half)?);
-        } else if half.is_some() {
-            return None;
-        }
-        if !date.is_empty() {
-            found.days = days(&date);
-            if found.days.is_empty() {
-                found.days.extend(latest_day_without_year(&date, now));
-            }
-            if found.days.is_empty() {
-                return None;
-            }
-        }
-        Some(found)
+impl From<Zoned> for Reading {
+    fn from(at: Zoned) -> Self {
+        let warnings = Vec::new();
+        Reading { at, warnings }
     }
 }
 
-/// Splits `26/Dec/2026:03:21:33` into the date and the time of day.
-fn split_access_log_time(word: &str) -> Option<(&str, &str)> {
-    let (day, time) = word.split_once(':')?;
-    let (_, year) = day.rsplit_once('/')?;
-    (year.len() == 4 && year.chars().all(is_digit)).then_some((day, time))
+fn has_offset_of(zone: &TimeZone, at: &Zoned) -> bool {
+    zone.to_offset(at.timestamp()) == at.offset()
 }
 
-/// The most recent day that `Dec 26` can mean. Tomorrow counts, because it has already begun in some time zones.
-fn latest_day_without_year(words: &[&str], now: Timestamp) -> Option<Date> {
-    let &[first, second] = words else {
-        return None;
-    };
-    let limit = now.to_zoned(TimeZone::UTC).date().tomorrow().ok()?;
-    let mut candidates = [limit.year(), limit.year() - 1]
-        .into_iter()
-        .flat_map(|year| days(&[first, second, &year.to_string()]));
-    candidates.find(|day| *day <= limit)
-}
-
-fn is_digit(c: char) -> bool {
-    c.is_ascii_digit()
-}
-
-/// Whether the word says PM; `None` if it is neither AM nor PM.
-fn half_of_day(word: &str) -> Option<bool> {
-    match &word.replace('.', "").to_ascii_lowercase()[..] {
-        "am" => Some(false),
-        "pm" => Some(true),
-        _ => None,
-    }
-}
-
-/// A time without AM or PM has 24 hours.
-fn time_of_day(clock: &str, is_pm: Option<bool>) -> Option<Time> {
-    let (formats, clock) = match is_pm {
-        None => (["%H:%M:%S%.f", "%H:%M"], clock.to_owned()),
-        Some(is_pm) => {
-            let half = if is_pm { "PM" } else { "AM" };
-            (["%I:%M:%S%.f %p", "%I:%M %p"], format!("{clock} {half}"))
-        }
-    };
-    let parse = |format: &&str| Time::strptime(format, &clock).ok();
-    formats.iter().find_map(parse)
-}
-
-/// Weekdays and months, by their first letters.
-const CALENDAR: [&str; 19] = [
-    "jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec", "mon",
-    "tue", "wed", "thu", "fri", "sat", "sun",
-];
-
-fn is_date_word(word: &str) -> bool {
-    let head = word.get(..3).map(str::to_ascii_lowercase);
-    let is_name = head.is_some_and(|head| CALENDAR.contains(&&head[..]));
-    word.starts_with(is_digit) || is_name && word.bytes().all(|b| b.is_ascii_alphabetic())
-}
-
-/// The days that the words may mean. The year has four digits.
-fn days(words: &[&str]) -> Vec<Date> {
-    let short = words.iter().map(|word| {
-        if word.starts_with(is_digit) {
-            word.replace(['/', '.'], "-")
-        } else {
-            word[..3].to_owned()
-        }
-    });
-    let text = short.collect::<Vec<_>>().join(" ");
-    let formats = [
-        "%Y-%m-%d",
-        "%d-%m-%Y",
-        "%m-%d-%Y",
-        // As systemd and access logs have it.
-        "%a %Y-%m-%d",
-        "%d-%b-%Y",
-        // As `date` and mails have it.
-        "%a %b %d %Y",
-        "%a %d %b %Y",
-        "%b %d %Y",
-        "%d %b %Y",
-    ];
-    let parsed = formats.iter().map(|format| Date::strptime(format, &text));
-    let mut days: Vec<_> = parsed.flatten().filter(|day| day.year() >= 1970).collect();
-    days.dedup();
-    days
-}
-
-/// `+0100`, `UTC`, `GMT+1`, `Europe/Berlin`, `CET`
-fn zone(word: &str) -> Option<Zone<'_>> {
-    let upper = word.to_ascii_uppercase();
-    let universal = ["UTC", "GMT"]
-        .iter()
-        .find_map(|name| upper.strip_prefix(name));
-    let offset = universal.unwrap_or(&upper);
-    if offset.starts_with(['+', '-']) {
-        return Some(Zone::Known(TimeZone::fixed(parse_offset(offset)?)));
-    }
-    if universal == Some("") || upper == "Z" {
-        return Some(Zone::Known(TimeZone::UTC));
-    }
-    if word.contains('/') {
-        return by_name(word).map(Zone::Known);
-    }
-    // `yesterday` is none.
-    let is_abbreviation = word.bytes().all(|b| b.is_ascii_uppercase());
-    is_abbreviation.then_some(Zone::Abbreviation(word))
-}
-
-/// `+1`, `+01`, `+0100` or `+01:00`
-fn parse_offset(text: &str) -> Option<Offset> {
-    let digits = text[1..].replace(':', "");
-    if !digits.chars().all(is_digit) {
-        return None;
-    }
-    let (hours, minutes) = match digits.len() {
-        1 | 2 => (&digits[..], "0"),
-        4 => digits.split_at(2),
-        _ => return None,
-    };
-    let (hours, minutes) = (hours.parse::<u8>().ok()?, minutes.parse::<u8>().ok()?);
-    if hours > 14 || minutes > 59 {
-        return None;
-    }
-    let seconds = (i32::from(hours) * 60 + i32::from(minutes)) * 60;
-    let is_west = text.starts_with('-');
-    Offset::from_seconds(if is_west { -seconds } else { seconds }).ok()
+fn names_zone_of(abbreviation: &str, at: &Zoned) -> bool {
+    abbreviation.eq_ignore_ascii_case(&at.strftime("%Z").to_string())
 }
 
 /// The clock that a text was read from.
@@ -323,6 +117,25 @@ struct Clock<'a> {
 }
 
 impl Clock<'_> {
+    fn read(&self, words: &Words, now: Timestamp) -> Result<Zoned, TimeError> {
+        let text = self.text.to_owned();
+        let time = words.time.unwrap_or(Time::midnight());
+        match (&words.days[..], words.time) {
+            ([], None) => Err(TimeError::Unknown(text)),
+            ([], Some(_)) => self.last_time(time, now),
+            ([day], Some(_)) => self.moment(day.to_datetime(time)),
+            ([day], None) => Err(TimeError::NoTime {
+                text,
+                paste: self.paste(day.to_datetime(time), words),
+            }),
+            ([day_first, month_first, ..], _) => Err(TimeError::TwoDays {
+                text,
+                day_first: self.paste(day_first.to_datetime(time), words),
+                month_first: self.paste(month_first.to_datetime(time), words),
+            }),
+        }
+    }
+
     /// When it showed this.
     fn moment(&self, at: DateTime) -> Result<Zoned, TimeError> {
         let found = self.zone.to_ambiguous_zoned(at);
@@ -334,9 +147,10 @@ impl Clock<'_> {
         let earlier = found.clone().earlier().map_err(failed)?;
         let later = found.later().map_err(failed)?;
         // `02:30 CEST` is the first of two.
-        let mut named = [&earlier, &later]
-            .into_iter()
-            .filter(|at| self.names_zone_of(at));
+        let mut named = [&earlier, &later].into_iter().filter(|at| {
+            self.abbreviation
+                .is_some_and(|name| names_zone_of(name, at))
+        });
         if let (true, Some(at), None) = (is_shown, named.next(), named.next()) {
             return Ok(at.clone());
         }
@@ -371,53 +185,67 @@ impl Clock<'_> {
         self.moment(yesterday.to_datetime(time))
     }
 
-    fn names_zone_of(&self, at: &Zoned) -> bool {
-        let shown = at.strftime("%Z").to_string();
-        self.abbreviation
-            .is_some_and(|word| word.eq_ignore_ascii_case(&shown))
-    }
-
-    /// `now` is given if the text has no date, which then depends on the zone.
-    fn refuse_foreign_zone(&self, at: &Zoned, now: Option<Timestamp>) -> Result<(), TimeError> {
-        let Some(word) = self.abbreviation.filter(|_| !self.names_zone_of(at)) else {
-            return Ok(());
-        };
+    /// Reads a time whose only zone is an abbreviation. Its meaning on this clock takes precedence.
+    fn read_abbreviated(
+        &self,
+        name: &str,
+        words: &Words,
+        now: Timestamp,
+    ) -> Result<Reading, TimeError> {
+        let meanings = abbreviations::meanings(name);
+        match self.read(words, now) {
+            Ok(at) if names_zone_of(name, &at) => return Ok(at.into()),
+            local if meanings.is_empty() => return Err(self.unknown_zone(name, &local?)),
+            Ok(_) | Err(TimeError::ClockChange { .. }) => {}
+            Err(error) => return Err(error),
+        }
         let mut choices = Vec::new();
-        for (name, offset) in abbreviations::meanings(word) {
-            let clock = Clock {
-                text: self.text,
-                zone: TimeZone::fixed(offset),
-                abbreviation: None,
-            };
-            let there = match now {
-                Some(now) => clock.last_time(at.time(), now)?,
-                None => clock.moment(at.datetime())?,
-            };
-            choices.push(format!("`{}` ({name})", to_paste(&there)));
+        for &(place, offset) in &meanings {
+            let zone = TimeZone::fixed(offset);
+            let at = Clock { zone, ..*self }.read(words, now)?;
+            // Many people write `EST` in summer too, and mean `EDT`.
+            if meanings.len() == 1 && by_name(place).is_some_and(|zone| has_offset_of(&zone, &at)) {
+                return Ok(at.into());
+            }
+            if place == "Asia/Shanghai" && languages::is_chinese(self.text) {
+                let warnings = vec![format!(
+                    "`{name}` is read as China Standard Time (+08:00); for another zone, replace it with the UTC offset"
+                )];
+                return Ok(Reading { at, warnings });
+            }
+            choices.push(format!("`{}` ({name} in {place})", to_paste(&at)));
         }
-        let (text, zone) = (self.text.to_owned(), word.to_owned());
-        if choices.is_empty() {
-            let paste = to_paste(at);
-            return Err(TimeError::ForeignZone { text, zone, paste });
-        }
-        let choices = choices.join(" or ");
         Err(TimeError::AmbiguousZone {
-            text,
-            zone,
-            choices,
+            text: self.text.to_owned(),
+            zone: name.to_owned(),
+            choices: choices.join(" or "),
         })
     }
 
-    /// What to paste for the time that the clock shows then. If that is not one moment, reading it fails with both.
-    fn paste(&self, at: DateTime) -> String {
-        match self.zone.to_ambiguous_zoned(at).unambiguous() {
-            Ok(at) => to_paste(&at),
-            Err(_) => at.strftime("%Y-%m-%d %H:%M:%S").to_string(),
+    fn unknown_zone(&self, name: &str, local: &Zoned) -> TimeError {
+        TimeError::ForeignZone {
+            text: self.text.to_owned(),
+            zone: name.to_owned(),
+            paste: to_paste(local),
         }
+    }
+
+    /// A suggestion for an error. It has an offset only if that is certain, and otherwise repeats the zone of the text.
+    fn paste(&self, at: DateTime, words: &Words) -> String {
+        let name = self
+            .abbreviation
+            .or(words.remarks.first().map(String::as_str));
+        if let Ok(at) = self.zone.to_ambiguous_zoned(at).unambiguous()
+            && name.is_none_or(|name| names_zone_of(name, &at))
+        {
+            return to_paste(&at);
+        }
+        let zone = name.or(self.zone.iana_name()).unwrap_or("local");
+        format!("{} ({zone})", at.strftime("%Y-%m-%d %H:%M:%S%.f"))
     }
 }
 
-/// A form that is read back as the same second on every machine.
+/// A form that is read back as the same time on every machine.
 pub(super) fn to_paste(at: &Zoned) -> String {
-    at.strftime("%Y-%m-%d %H:%M:%S%:z").to_string()
+    at.strftime("%Y-%m-%d %H:%M:%S%.f%:z").to_string()
 }

@@ -272,25 +272,7 @@ pub fn retention_point(text: &str) -> Result<Point, Failure> {
 
 fn read_point(text: &str, scale: time::DurationScale) -> Result<Point, Failure> {
     warn(Point::warning(text, scale));
-    match printed_tso(text) {
-        Some(ts) => Ok(Point::Tso(ts)),
-        None => understood(text, Point::read(text)),
-    }
-}
-
-/// Reads a TSO followed by its time, as commands print it: `TSO (LOCAL)`, `TSO (LOCAL; UTC)` or `TSO LOCAL`. `None` if a time disagrees
-/// with the TSO, because the user may have edited either.
-fn printed_tso(text: &str) -> Option<Ts> {
-    let (number, times) = text.trim().split_once(' ')?;
-    let Ok(Point::Tso(ts)) = Point::parse(number) else {
-        return None;
-    };
-    let agrees = |time: &str| Point::parse(time.trim()) == Ok(Point::Instant(ts.physical_ms()));
-    times
-        .trim_matches(['(', ')', ' '])
-        .split(';')
-        .all(agrees)
-        .then_some(ts)
+    understood(text, Point::read(text))
 }
 
 /// [`point`] of a flag that may be absent.
@@ -408,6 +390,7 @@ async fn or_name(
 
 /// [`optional_point`] of a point that lies ahead.
 pub fn optional_end(text: Option<&str>) -> Result<Option<Point>, Failure> {
+    warn(text.and_then(|text| Point::warning(text, time::DurationScale::Any)));
     text.map(|text| understood(text, Point::read_ahead(text)))
         .transpose()
 }
@@ -450,6 +433,6 @@ mod tests {
 
     #[test]
     fn a_tso_is_not_used_if_the_time_next_to_it_was_edited() {
-        assert_eq!(printed_tso(&format!("{TS} (2020-01-01T00:00:00Z)")), None);
+        assert!(point(&format!("{TS} (2020-01-01T00:00:00Z)")).is_err());
     }
 }
