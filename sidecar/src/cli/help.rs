@@ -51,7 +51,8 @@ Examples:
   tikv-pitr volumes recover /projects/alpha --to ./recovered -s s3://BUCKET/prod
 
 TIKV_PITR_PD and TIKV_PITR_STORAGE replace `-u` and `-s` where a command needs them, but never name a target.
-After a command, `-h` shows its common flags and examples, and `--help` shows all flags.";
+After a command, `-h` shows its common flags and examples, and `--help` shows all flags.
+In an emergency, start with docs/guides/cluster-is-gone.md or deleted-data.md, in /usr/share/doc/tikv-pitr or /usr/local/share/doc/tikv-pitr.";
 
 /// A method for `#[command(…)]`, which calls it after adding the subcommands. Building them takes most of the start-up time, so the
 /// overview must not build its own.

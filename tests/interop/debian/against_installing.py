@@ -6,6 +6,7 @@ import os
 import pathlib
 import re
 import subprocess
+import tarfile
 import tempfile
 import textwrap
 import time
@@ -171,7 +172,7 @@ class Package(unittest.TestCase):
     def setUp(self) -> None:
         programs.program("debhelper")
 
-    def test_the_same_program_gives_the_same_bytes(self) -> None:
+    def test_the_same_program_gives_the_same_bytes_which_include_the_manual(self) -> None:
         with tempfile.TemporaryDirectory() as folder:
             program = pathlib.Path(folder, "tikv-pitr")
             program.write_text(STAND_IN)
@@ -184,6 +185,10 @@ class Package(unittest.TestCase):
                 "tikv-pitr-1.2.3+20231114.221320-x86_64.tar.gz", "tikv-pitr_1.2.3+20231114.221320_amd64.deb",
             ])
             self.assertTrue(made[0] == made[1])
+            # The archive is made from the files of the Debian package.
+            with tarfile.open(next(pathlib.Path(folder, "one").glob("*.tar.gz"))) as archive:
+                manual = {name.partition("/share/doc/tikv-pitr/")[2] for name in archive.getnames()}
+            self.assertLessEqual({str(page.relative_to(ROOT)) for page in ROOT.glob("docs/**/*.md")}, manual)
 
 
 if __name__ == "__main__":
