@@ -13,7 +13,7 @@ use pitr_cluster::tasks::Task;
 use pitr_failure::{Failure, advice, command};
 use pitr_format::{EncodedRange, Ts};
 use pitr_foundation::cluster::Cluster;
-use pitr_foundation::juicefs::kept::KeptContents;
+use pitr_foundation::juicefs::kept::{KeptContents, Reach};
 use pitr_foundation::juicefs::{self, Setting};
 use pitr_foundation::ranges::{self, RawRange};
 use pitr_foundation::time;
@@ -26,6 +26,8 @@ use pitr_timeline::volumes_read::VolumesRead;
 use pitr_timeline::{CheckedState, Writing};
 use schemars::JsonSchema;
 use serde::Serialize;
+
+use crate::log::job_reports::JobRecord;
 
 /// Buckets that are asked at a time.
 const BUCKETS_AT_A_TIME: usize = 16;
@@ -60,16 +62,17 @@ pub async fn list(
 ) -> Result<Vec<Volume>, Failure> {
     let now = cluster.now().await?;
     let (tasks, _) = cluster.tasks.list().await?;
+    let logs = logs(cluster, &tasks, now).await?;
     let mut volumes = Vec::new();
     for path in juicefs::volumes(cluster, &[RawRange::default()], now).await? {
         let size = match count {
             true => Some(measure(cluster, &path, now, &on_keys).await?),
             false => None,
         };
-        let window = window_of(&path, &tasks, now);
+        let window = reach_of(&path, &logs);
         let setting = juicefs::setting(cluster, &path, now).await;
         let contents = KeptContents::of_volume(cluster, &path, now, clouds).await;
-        let window_or_none = window.unwrap_or_default();
+        let window_or_none = window.unwrap_or(Reach::Age(Duration::ZERO));
         let mut volume = Volume::new(path, setting, contents, window_or_none, size);
         if window.is_none() {
             let path = &volume.path;
@@ -90,14 +93,33 @@ pub async fn list(
     Ok(volumes)
 }
 
+/// The keys of a log, and how far back it restores them.
+pub(crate) type LogReach = (Vec<RawRange>, Reach);
+
+/// Reads the retention periods that `serve` has recorded in PD.
+pub(crate) async fn logs(
+    cluster: &Cluster,
+    tasks: &[Task],
+    now: Ts,
+) -> Result<Vec<LogReach>, Failure> {
+    let mut logs = Vec::new();
+    for task in tasks {
+        let record = JobRecord::read(cluster, task, None).await?;
+        let reach = match record.and_then(|record| record.settings.retention_seconds) {
+            Some(seconds) => Reach::Retention(Duration::from_secs(seconds)),
+            None => Reach::Age(time::lag(now, Ts::new(task.info.start_ts))),
+        };
+        logs.push((task.ranges.clone(), reach));
+    }
+    Ok(logs)
+}
+
 /// How far back a volume can be restored at most; `None` if no log has it.
-fn window_of(path: &str, tasks: &[Task], now: Ts) -> Option<Duration> {
+fn reach_of(path: &str, logs: &[LogReach]) -> Option<Reach> {
     let keys = juicefs::range_of(path);
-    let logs = tasks
-        .iter()
-        .filter(|task| ranges::overlap(&task.ranges, &keys));
-    logs.map(|task| time::lag(now, Ts::new(task.info.start_ts)))
-        .max()
+    logs.iter()
+        .filter_map(|(logged, reach)| ranges::overlap(logged, &keys).then_some(*reach))
+        .max_by_key(|reach| reach.days())
 }
 
 /// What a volume in a log keeps of deleted contents.
@@ -107,7 +129,9 @@ pub struct LoggedVolume {
     pub path: String,
     /// For how long deleted contents can come back.
     pub contents: KeptContents,
-    /// Why that is too short for the archive.
+    /// For how long they are needed.
+    pub reach: Reach,
+    /// Why they are retained too briefly for the archive.
     pub warning: Option<String>,
 }
 
@@ -118,13 +142,24 @@ pub async fn contents_of_logged(
     now: Ts,
     clouds: &CloudAccess,
 ) -> Result<Vec<LoggedVolume>, Failure> {
-    let ranges: Vec<_> = tasks.iter().flat_map(|task| task.ranges.clone()).collect();
+    contents_in(cluster, &logs(cluster, tasks, now).await?, now, clouds).await
+}
+
+/// [`contents_of_logged`] for logs that need not exist yet.
+pub(crate) async fn contents_in(
+    cluster: &Cluster,
+    logs: &[LogReach],
+    now: Ts,
+    clouds: &CloudAccess,
+) -> Result<Vec<LoggedVolume>, Failure> {
+    let ranges: Vec<_> = logs.iter().flat_map(|(ranges, _)| ranges.clone()).collect();
     let volumes = juicefs::volumes(cluster, &ranges, now).await?.into_iter();
-    let logged = volumes.filter_map(|path| Some((window_of(&path, tasks, now)?, path)));
+    let logged = volumes.filter_map(|path| Some((reach_of(&path, logs)?, path)));
     let asking = logged.map(|(window, path)| async move {
         let contents = KeptContents::of_volume(cluster, &path, now, clouds).await?;
         Some(LoggedVolume {
             warning: contents.warning(window),
+            reach: window,
             path,
             contents,
         })
@@ -144,7 +179,12 @@ pub async fn without_log(
         return Ok(Vec::new());
     }
     let mut volumes = juicefs::volumes(cluster, &[RawRange::default()], now).await?;
-    volumes.retain(|volume| window_of(volume, tasks, now).is_none());
+    volumes.retain(|volume| {
+        let keys = juicefs::range_of(volume);
+        !tasks
+            .iter()
+            .any(|task| ranges::overlap(&task.ranges, &keys))
+    });
     Ok(volumes.into_iter().collect())
 }
 
@@ -154,7 +194,7 @@ impl Volume {
         path: String,
         setting: Option<Setting>,
         contents: Option<KeptContents>,
-        window: Duration,
+        window: Reach,
         size: Option<(u64, u64)>,
     ) -> Self {
         let mut warnings = Vec::new();
@@ -204,7 +244,7 @@ pub async fn of_archive(
             progress.clone(),
         )
         .await?;
-    let window = time::lag(state.restored, log_min);
+    let window = Reach::Age(time::lag(state.restored, log_min));
     let bytes = scales.bytes.into_inner();
     let parts = progress.expected();
     let volume = |(path, setting): (String, Setting)| {

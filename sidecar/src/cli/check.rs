@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use pitr_daemon::config::{Config, findings};
+use pitr_daemon::config::{Config, Span, findings};
 use pitr_daemon::storage::environment_of;
 use pitr_failure::{Exit, Failure};
 use pitr_foundation::storage_url::environment;
@@ -12,6 +12,7 @@ use pitr_operations::status::check::{self, ConfiguredKey, Request};
 
 use super::Outcome;
 use super::args::{OutputArgs, PdArgs};
+use super::variables::Variables;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -51,12 +52,17 @@ pub async fn run(args: Args) -> Outcome {
         clouds: environment(),
         key: None,
         snapshot_rate_limit: None,
+        retention: None,
     };
     let mut seen = Report::default();
     if let Some(file) = &args.config {
         match super::config::load(file) {
             Ok((config, security)) => {
                 seen = findings::look(&config, &security);
+                for warning in Variables::of_process().config_warnings(&config, Some(file)) {
+                    seen.mend("variables", Verdict::Warn, warning, "");
+                }
+                request.retention = config.retention.map(Span::get);
                 request.clouds = environment_of(&config.storage);
                 request.snapshot_rate_limit = config.snapshot_rate();
                 if let (None, Some(url)) = (&request.storage, &config.storage.url) {

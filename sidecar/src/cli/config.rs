@@ -13,6 +13,7 @@ use serde::Serialize;
 
 use super::Outcome;
 use super::args::OutputArgs;
+use super::variables::Variables;
 
 const FILE_EXAMPLES: &str = "\
 Examples:
@@ -59,9 +60,11 @@ pub(super) struct Shown {
 /// Runs `config check`.
 pub fn check(args: FileArgs) -> Outcome {
     let (config, security) = load(&args.config)?;
+    let mut warnings = findings::warnings(&config, &security);
+    warnings.extend(Variables::of_process().config_warnings(&config, Some(&args.config)));
     let report = Checked {
         file: args.config.display().to_string(),
-        warnings: findings::warnings(&config, &security),
+        warnings,
     };
     args.output.show(&report, || {
         let mut lines = vec![format!("{}: good", report.file)];

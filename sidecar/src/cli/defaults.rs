@@ -17,9 +17,9 @@ use pitr_storage::Location;
 use super::command_line::{CommandLine, move_config_to_command};
 use super::config::bad;
 
-const PD_VARIABLE: &str = "TIKV_PITR_PD";
-const STORAGE_VARIABLE: &str = "TIKV_PITR_STORAGE";
-const TLS_VARIABLES: [(&str, &str); 4] = [
+pub(super) const PD_VARIABLE: &str = "TIKV_PITR_PD";
+pub(super) const STORAGE_VARIABLE: &str = "TIKV_PITR_STORAGE";
+pub(super) const TLS_VARIABLES: [(&str, &str); 4] = [
     ("ca", "TIKV_PITR_CA"),
     ("cert", "TIKV_PITR_CERT"),
     ("key", "TIKV_PITR_KEY"),

@@ -53,6 +53,7 @@ pub async fn run(args: Args) -> Outcome {
         clouds: environment(),
         key: None,
         snapshot_rate_limit: None,
+        retention: None,
     };
     let version = env!("CARGO_PKG_VERSION");
     let bundle = collect(version, &request, args.sidecar.as_deref()).await;

@@ -11,7 +11,7 @@ use pitr_foundation::StorageUrl;
 use pitr_foundation::storage_url::environment;
 
 /// Replaces `--master-key` if no key is specified.
-const MASTER_KEY_VARIABLE: &str = "TIKV_PITR_MASTER_KEY";
+pub(super) const MASTER_KEY_VARIABLE: &str = "TIKV_PITR_MASTER_KEY";
 
 /// The keys of an archive.
 #[derive(Clone, Debug, Default, Args)]

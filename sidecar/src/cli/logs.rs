@@ -44,10 +44,11 @@ pub(super) struct Line {
     fields: Map<String, Value>,
 }
 
+pub(super) const LOG_VARIABLE: &str = "TIKV_PITR_LOG";
+
 /// Starts the log. A second call in one process (tests) keeps the first.
 pub(super) fn init(as_json: bool, default: &str) {
-    let filter =
-        EnvFilter::try_from_env("TIKV_PITR_LOG").unwrap_or_else(|_| EnvFilter::new(default));
+    let filter = EnvFilter::try_from_env(LOG_VARIABLE).unwrap_or_else(|_| EnvFilter::new(default));
     let (filter, handle) = reload::Layer::new(filter);
     log_level::install(handle);
     stderr::open_log();

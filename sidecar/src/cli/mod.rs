@@ -68,6 +68,7 @@ mod standby;
 mod status;
 mod tables;
 mod unsafe_version_args;
+mod variables;
 mod verify_data;
 mod verify_restore;
 mod verify_scan;
@@ -330,6 +331,7 @@ pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
         Ok(completed) => completed,
         Err(failure) => return end(Err(failure), json),
     };
+    let mut warnings = variables::Variables::of_process().command_warnings(&program, &args);
     let matches = program
         .try_get_matches_from(args)
         .inspect(output::set_arguments);
@@ -353,10 +355,12 @@ pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     logs::init(cli.verb.logs_json(), cli.verb.log_filter());
     let _flush = FlushAtEnd;
     if let Err(reason) = time::local_zone() {
-        let note = format!("times are shown in UTC: {reason}");
+        warnings.push(format!("times are shown in UTC: {reason}"));
+    }
+    for text in warnings {
         match cli.verb {
-            Verb::Serve(_) | Verb::Operator(operator::Verb::Run(_)) => tracing::warn!("{note}"),
-            _ => output::say(&format!("note: {note}")),
+            Verb::Serve(_) | Verb::Operator(operator::Verb::Run(_)) => tracing::warn!("{text}"),
+            _ => output::say(&format!("warning: {text}")),
         }
     }
     let runtime = match tokio::runtime::Builder::new_multi_thread()

@@ -12,6 +12,7 @@ use super::Outcome;
 use super::interrupt::Interrupt;
 use super::keep_args::KeepArgs;
 use super::key_args::{KeyArgs, or_environment};
+use super::variables::Variables;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -183,7 +184,11 @@ impl Args {
 /// Runs the command.
 pub async fn run(args: Args) -> Outcome {
     let keys = args.keys.clone().into_config();
+    let file = args.config.clone();
     let mut config = args.into_config()?;
+    for warning in Variables::of_process().config_warnings(&config, file.as_deref()) {
+        tracing::warn!("{warning}");
+    }
     // The keys of the flags replace those of the file as a whole: a master key and a data key exclude each other.
     let method = keys.method.clone().or(config.encryption.method.clone());
     let keys = if keys.has_keys() {

@@ -13,7 +13,7 @@ use pitr_foundation::juicefs;
 use serde_json::Value;
 
 use crate::command::tikv_pitr;
-use crate::system::{Client, Cluster, Sidecar, Storage, load};
+use crate::system::{Client, Cluster, Sidecar, Storage, load, wait_until};
 use crate::troubles::run_gc;
 
 const SETTING: &[u8] = b"jfs-1\xFDsetting";
@@ -76,6 +76,34 @@ fn the_start_of_a_log_of_a_volume_names_the_setting_that_keeps_its_history() {
     }
     let said = format!("note: {note}");
     assert!(started.stderr.contains(&said), "{}", started.stderr);
+}
+
+#[test]
+fn a_trash_shorter_than_the_retention_is_reported_from_the_start() {
+    const WARNING: &str = "the retention period needs 7 days";
+    let (cluster, archive) = (Cluster::start(), Storage::new());
+    put_volume(&Client::of(&cluster));
+    let settings = format!("retention = '7d'\nstorage.url = '{}'", archive.url());
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(
+        &file,
+        format!("pd-endpoints = ['{}']\n{settings}", cluster.pd()),
+    )
+    .unwrap();
+    let planned = tikv_pitr(&["check", "--config", file.path().to_str().unwrap()]).stdout;
+    assert!(
+        planned.contains(WARNING) && planned.contains("--trash-days 8"),
+        "{planned}"
+    );
+
+    let sidecar = Sidecar::start_with(&cluster, &settings);
+    for command in ["check", "status", "volumes"] {
+        wait_until(command, || {
+            let ran = cluster.run(&[command, "--json"]);
+            ran.stdout.contains(WARNING)
+        });
+    }
+    sidecar.stop();
 }
 
 #[test]
@@ -191,6 +219,11 @@ fn whoever_restores_a_volume_is_warned_of_the_bucket_that_it_shares() {
         let mount = "juicefs mount --read-only --no-bgjob";
         let mount = format!("\n  {mount} tikv://{}/{path} /mnt/restored", target.pd());
         assert!(warning.contains(&mount), "{warning}");
+        let writable = format!(
+            "mount --cache-dir EMPTY_DIR 'tikv://{}/{path}?",
+            target.pd()
+        );
+        assert!(warning.contains(&writable), "{warning}");
     }
     assert!(warning.contains("it overwrites files of the live volume"));
     let last = format!("WARNING: {warning}");

@@ -9,7 +9,7 @@ use pitr_operations::preflight::report::{Report, Verdict};
 use rustix::fs::statvfs;
 
 use super::effective::{self, Source as Origin};
-use super::{ByteSize, Config, KEYS};
+use super::{ByteSize, Config, KEYS, keys};
 use super::{Interval, Span};
 
 /// Keys that only the sidecar of a store uses.
@@ -123,6 +123,57 @@ pub(super) fn duration_warnings(given: &toml::Table) -> Vec<String> {
         .collect()
 }
 
+/// Describes the values of a configuration file that are [`unexpanded`].
+pub fn unexpanded_in_file(text: &str) -> Vec<String> {
+    let mut found = Vec::new();
+    keys::walk(&text.parse().unwrap_or_default(), "", &mut |key, value| {
+        let values = value
+            .as_array()
+            .map_or(std::slice::from_ref(value), Vec::as_slice);
+        let mut texts = values.iter().filter_map(toml::Value::as_str);
+        found.extend(texts.find_map(|text| unexpanded(&format!("`{key}`"), text)));
+    });
+    found
+}
+
+/// Returns a warning if a value contains something that a shell or a template engine was meant to replace.
+pub fn unexpanded(subject: &str, value: &str) -> Option<String> {
+    let found = value
+        .char_indices()
+        .find_map(|(at, _)| placeholder(&value[..at], &value[at..]))?;
+    // It may be a part of a password.
+    let shown = if value.contains(['@', '?']) && !found.ends_with('}') {
+        "what looks like a variable".to_owned()
+    } else {
+        format!("`{found}`")
+    };
+    Some(format!(
+        "{subject} contains {shown}, which is not expanded but used literally: write the value itself"
+    ))
+}
+
+/// The placeholder at the start of `text`: `${A}`, `$(A)`, `{{ a }}`, `$A`, `%NAME%`, or the `~` that begins a path.
+fn placeholder<'a>(before: &str, text: &'a str) -> Option<&'a str> {
+    for (open, close) in [("${", "}"), ("$(", ")"), ("{{", "}}")] {
+        if text.starts_with(open) {
+            return Some(&text[..text.find(close)? + close.len()]);
+        }
+    }
+    if text.starts_with("~/") {
+        let start = before.trim_end_matches('/');
+        return (start.is_empty() || start.ends_with([':', '='])).then_some("~");
+    }
+    let rest = text.strip_prefix(['$', '%'])?;
+    let name = rest
+        .split(|c: char| !c.is_ascii_alphanumeric() && c != '_')
+        .next()?;
+    if text.starts_with('$') {
+        return (!name.is_empty()).then(|| &text[..=name.len()]);
+    }
+    let is_percent_encoding = name.bytes().take(2).all(|byte| byte.is_ascii_hexdigit());
+    (!is_percent_encoding && rest[name.len()..].starts_with('%')).then(|| &text[..name.len() + 2])
+}
+
 /// Describes the settings that differ from their default and change nothing.
 fn without_effect(config: &Config) -> Vec<String> {
     let stores_write = config.source != Source::Cdc;
@@ -226,6 +277,33 @@ mod tests {
         };
         assert_eq!(verdict(ByteSize::mib(0)), Verdict::Ok);
         assert_eq!(verdict(ByteSize::mib(u64::MAX >> 20)), Verdict::Warn);
+    }
+
+    #[test]
+    fn unexpanded_variables_are_reported_without_secrets() {
+        let found = |url: &str| {
+            unexpanded_in_file(&format!("# $HOME\nrestore.storages = ['/a', '{url}']")).concat()
+        };
+        for variable in [
+            "${CLUSTER}",
+            "${A:-b}",
+            "$cluster",
+            "$(POD)",
+            "{{ name }}",
+            "%HOST%",
+            "~",
+        ] {
+            let warning = found(&format!("local:///{variable}/log"));
+            assert!(
+                warning.starts_with(&format!("`restore.storages` contains `{variable}`")),
+                "{warning}"
+            );
+        }
+        for literal in ["s3://b/%E4%B8%AD", "/备份/c$/a~/b", "50%"] {
+            assert_eq!(found(literal), "");
+        }
+        let warning = found("s3://b/p?secret-access-key=a$hunter2");
+        assert!(warning.contains("not expanded") && !warning.contains("hunter2"));
     }
 
     #[test]

@@ -21,6 +21,25 @@ const LIMIT: Duration = Duration::from_secs(5);
 /// Seconds.
 const DAY: u64 = 86_400;
 
+/// How far back a volume must be restorable.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Reach {
+    /// The age of a log from which nothing is deleted automatically.
+    Age(Duration),
+    /// The retention period. It applies from the start, because deleted contents cannot be retained afterwards.
+    Retention(Duration),
+}
+
+impl Reach {
+    /// The days for which deleted contents are needed.
+    pub fn days(self) -> u64 {
+        match self {
+            Reach::Age(age) => age.as_secs() / DAY,
+            Reach::Retention(period) => period.as_secs().div_ceil(DAY),
+        }
+    }
+}
+
 /// What a volume keeps of deleted contents.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 pub struct KeptContents {
@@ -67,8 +86,8 @@ impl KeptContents {
     }
 
     /// A sentence if the archive goes further back than the contents do.
-    pub fn warning(&self, window: Duration) -> Option<String> {
-        let window = window.as_secs() / DAY;
+    pub fn warning(&self, reach: Reach) -> Option<String> {
+        let window = reach.days();
         let kept = match (self.keeps_deleted, self.kept_days) {
             (Some(true), None) => return None,
             (Some(true), Some(days)) => days.into(),
@@ -78,9 +97,12 @@ impl KeptContents {
         if days > 0 && days >= window {
             return None;
         }
-        let reach = match window {
-            0 => String::new(),
-            days => format!(
+        let reach = match (reach, window) {
+            (_, 0) => String::new(),
+            (Reach::Retention(_), days) => {
+                format!(", but the retention period needs {}", counted(days, "day"))
+            }
+            (Reach::Age(_), days) => format!(
                 ", and the volume can be restored to {} ago",
                 counted(days, "day")
             ),
@@ -130,7 +152,7 @@ mod tests {
                 kept_days,
                 problem: None,
             };
-            kept.warning(Duration::from_secs(window_days * DAY))
+            kept.warning(Reach::Age(Duration::from_secs(window_days * DAY)))
                 .is_some()
         };
         assert!(warns(0, Some(false), None, 0));

@@ -52,6 +52,9 @@ const SEARCH_LIMIT: Duration = Duration::from_secs(5);
 /// How long the settings of a volume are waited for: a lock may lie on them.
 const SETTING_LIMIT: Duration = Duration::from_secs(2);
 
+/// What the clients of a volume that replaces the original must do.
+pub const EMPTY_CACHES: &str = "mount each JuiceFS client with an empty cache directory, because a cached block may have the name of a new one";
+
 /// Makes metadata URLs of a cluster, as clients of JuiceFS take them.
 #[derive(Clone, Debug, Default)]
 pub struct MetadataUrls {
@@ -187,21 +190,33 @@ pub fn warning_of_restored(
     if volumes.is_empty() {
         return None;
     }
-    let mount = |volume: &String| {
-        let url = urls.of(volume);
-        format!("\n  juicefs mount --read-only --no-bgjob {url} /mnt/restored")
+    let commands = |arguments: &dyn Fn(&str) -> String| -> String {
+        let line = |volume: &String| format!("\n  juicefs {}", arguments(volume));
+        volumes.iter().map(line).collect()
     };
     let names: Vec<_> = volumes.iter().map(|volume| format!("{volume:?}")).collect();
     Some(format!(
         "the target now contains a JuiceFS volume ({}) that shares its bucket with the live volume. {}Data that is \
          deleted, overwritten or collected (`juicefs gc --delete`) in one is also lost in the other. Until the live \
-         volume is permanently shut down, mount this one only as follows:{}",
+         volume is permanently shut down, mount this one only as follows:{}\n\
+         To replace the original volume and write to this one:\n\
+         1. unmount the original permanently on all machines, and stop its gateways\n\
+         2. check that the bucket has the contents of all files:{}\n\
+         3. {EMPTY_CACHES}:{}",
         names.join(", "),
         match keep_counters {
             true => "If mounted for writing, it overwrites files of the live volume. ",
             false => "",
         },
-        volumes.iter().map(mount).collect::<String>()
+        commands(&|volume| format!(
+            "mount --read-only --no-bgjob {} /mnt/restored",
+            urls.of(volume)
+        )),
+        commands(&|volume| format!("fsck {}", urls.of(volume))),
+        commands(&|volume| {
+            let url = urls.with(volume, &[("gc-interval", "24h".to_owned())]);
+            format!("mount --cache-dir EMPTY_DIR {url} MOUNT_POINT")
+        }),
     ))
 }
 

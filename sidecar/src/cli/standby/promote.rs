@@ -125,6 +125,9 @@ pub(super) async fn run(args: Args) -> Outcome {
     output::say(
         "\nthis command cannot stop clients of the old cluster: make sure that none is left before you use this one",
     );
+    if !promoted.volumes.is_empty() {
+        output::say(pitr_foundation::juicefs::EMPTY_CACHES);
+    }
     for volume in &promoted.volumes {
         let (volume, url, at) = (
             quoted(volume),
