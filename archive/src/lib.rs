@@ -10,6 +10,7 @@
 //! | `error` | the errors that most modules share |
 //! | [`env`](mod@env) | clock, threads, randomness and memory of the embedder |
 //! | [`scratch`] | a temporary directory |
+//! | [`packed_list`] | long listings, compressed in memory |
 //! | [`merge`] | external sort within a memory bound |
 //! | `slices` | slices of log objects, and the range requests that read them |
 //! | [`fetch`] | bytes of a request, proved slice by slice |
@@ -68,6 +69,8 @@ pub mod meta_index;
 #[doc(hidden)]
 pub mod migrations;
 pub mod open;
+#[doc(hidden)]
+pub mod packed_list;
 #[doc(hidden)]
 pub mod plaintext;
 pub mod plan;

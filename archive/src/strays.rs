@@ -7,7 +7,7 @@ use pitr_format::object_name::{Generation, LOG_SUFFIX, MetaName, ROOT_DIR, log_f
 use pitr_storage::StorageError;
 
 use crate::open::Archive;
-use crate::open::names::flushed_since;
+use crate::open::names::{Names, dated_since, flushed_since, undated_metas};
 
 /// A store flushes once or twice beyond a checkpoint that advances.
 const FLUSHES_AHEAD: usize = 4;
@@ -54,11 +54,22 @@ pub async fn logs_without_meta(
         return Ok(Vec::new());
     };
     let storage = archive.storage();
-    let logs = storage
-        .list_after(&format!("{ROOT_DIR}2"), &log_folder(since), usize::MAX)
+    let is_in_time =
+        |first: Ts, last: Ts| times.iter().any(|(from, to)| *from < last && first <= *to);
+    let mut logs = Names::of_logs(storage, &format!("{ROOT_DIR}2"), &log_folder(since))
+        .paths_where(|log| {
+            store_and_first_record(&log.path).is_some_and(|(_, first)| is_in_time(first, first))
+        })
         .await?;
+    let mut metas = dated_since(storage, since, |name| {
+        name.generation < Generation::G2 || is_in_time(name.min_ts, name.max_ts)
+    })
+    .await?;
+    let undated = undated_metas(storage, since).await?;
+    metas.extend(undated.into_iter().map(|listed| listed.object.path));
+
     let mut spans = BTreeMap::<_, BTreeMap<Ts, Ts>>::new();
-    for path in flushed_since(storage, since).await? {
+    for path in metas {
         match MetaName::parse(&path) {
             Ok(name) if name.generation >= Generation::G2 => {
                 let last = spans
@@ -84,17 +95,11 @@ pub async fn logs_without_meta(
             .and_then(|spans| spans.range(..=first).next_back());
         before.is_some_and(|(_, last)| first <= *last)
     };
-    let is_stray = |path: &String| {
-        store_and_first_record(path).is_some_and(|(store, first)| {
-            let is_in_time = times.iter().any(|(from, to)| *from < first && first <= *to);
-            is_in_time && !is_named(Some(store), first) && !is_named(None, first)
-        })
-    };
-    Ok(logs
-        .into_iter()
-        .map(|listed| listed.object.path)
-        .filter(is_stray)
-        .collect())
+    logs.retain(|path| {
+        store_and_first_record(path)
+            .is_some_and(|(store, first)| !is_named(Some(store), first) && !is_named(None, first))
+    });
+    Ok(logs)
 }
 
 /// By the path `v1/DATE/HOUR/STORE/[schema-meta/]MIN_TS-UUID.log`.

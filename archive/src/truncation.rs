@@ -20,7 +20,8 @@ use crate::damage::Damage;
 use crate::fetch::{ATTEMPTS, get};
 use crate::meta_index;
 use crate::migrations::old_table_lists;
-use crate::open::{Archive, ArchiveError, MetaObject, list, read_one};
+use crate::open::{Archive, ArchiveError, MetaNames, MetaObject, read_one};
+use crate::packed_list::PackedList;
 
 /// Metas that are looked at, or removed, at a time.
 const AT_A_TIME: usize = 32;
@@ -66,16 +67,32 @@ enum Reach {
 impl Sweep {
     /// Finds what nobody needs who restores to `until` or later, and has everything before from elsewhere.
     pub async fn plan(archive: &Archive, until: Ts) -> Result<Sweep, ArchiveError> {
-        let listed = list(archive.storage()).await?;
-        let count = listed.len();
-        let mut reaches = futures::stream::iter(listed)
-            .map(|object| reach(archive, object.path, until))
-            .buffer_unordered(AT_A_TIME);
+        let (mut sweep, metas) = Sweep::plan_packed(archive, until).await?;
+        metas.for_each(|path| sweep.truncation.metas.push(path))?;
+        Ok(sweep)
+    }
+
+    /// Like [`Sweep::plan`], but returns the metas separately, in much less memory. [`Truncation::metas`] is empty.
+    pub async fn plan_packed(
+        archive: &Archive,
+        until: Ts,
+    ) -> Result<(Sweep, PackedList<String>), ArchiveError> {
+        let names = MetaNames::all(archive.storage());
+        let paths = futures::stream::try_unfold(names, |mut names| async move {
+            let next = names.next().await?;
+            Ok::<_, ArchiveError>(next.map(|listed| (listed.object.path, names)))
+        });
+        let mut reaches = paths
+            .map_ok(|path| reach(archive, path, until))
+            .try_buffered(AT_A_TIME)
+            .boxed();
         let (mut needed, mut oldest_retained) = (until, Ts::MAX);
-        let (mut old, mut unreadable) = (Vec::new(), Vec::new());
+        let (mut old, mut unreadable) = (PackedList::default(), Vec::new());
+        let mut remaining = 0_usize;
         while let Some((reach, oldest)) = reaches.try_next().await? {
+            remaining += 1;
             match reach {
-                Reach::Old(path, newest) => old.push((path, newest, oldest)),
+                Reach::Old(path, newest) => old.push((path, newest.get(), oldest.get()))?,
                 Reach::Needs(from) => {
                     needed = needed.min(from);
                     oldest_retained = oldest_retained.min(oldest);
@@ -89,28 +106,34 @@ impl Sweep {
         }
         unreadable.sort();
 
-        let (mut old, mut retained): (Vec<_>, Vec<_>) =
-            old.into_iter().partition(|(_, newest, _)| *newest < needed);
-        old.sort();
-        // TiKV writes no meta while nothing changes. Only its last one, or the claim, shows that such a log is not lost.
         let is_claimed = archive.claim().is_some_and(|claim| claim.by_stores);
-        let is_of_tikv = |(path, ..): &(String, Ts, Ts)| ChainLink::of(path).is_none();
-        if old.len() == count && !is_claimed && old.last().is_some_and(is_of_tikv) {
-            retained.extend(old.pop());
-        }
+        let metas = old.filter_map(|(path, newest, oldest)| {
+            // TiKV writes no meta while nothing changes. Only its last one, or the claim, shows that such a log is not lost.
+            let is_last_of_tikv = remaining == 1 && !is_claimed && ChainLink::of(&path).is_none();
+            if Ts::new(newest) >= needed || is_last_of_tikv {
+                oldest_retained = oldest_retained.min(Ts::new(oldest));
+                return None;
+            }
+            remaining -= 1;
+            Some(path)
+        })?;
 
+        let mut truncation = Truncation {
+            until,
+            ..Truncation::default()
+        };
+        for page in metas.pages() {
+            truncation.count_logs(archive, &page?).await?;
+        }
         let checkpoint = archive.info.log_max.unwrap_or_default();
-        let unreferenced_before = retained
-            .iter()
-            .fold(oldest_retained, |bound, (.., oldest)| bound.min(*oldest))
-            .min(needed)
-            .min(checkpoint.earlier(FLUSH_MARGIN_MS));
-        let metas = old.into_iter().map(|(path, ..)| path).collect();
-        Ok(Sweep {
-            truncation: Truncation::of(archive, until, metas).await?,
-            unreferenced_before,
+        let sweep = Sweep {
+            truncation,
+            unreferenced_before: oldest_retained
+                .min(needed)
+                .min(checkpoint.earlier(FLUSH_MARGIN_MS)),
             unreadable,
-        })
+        };
+        Ok((sweep, metas))
     }
 }
 
@@ -120,13 +143,12 @@ impl Truncation {
         Ok(Sweep::plan(archive, until).await?.truncation)
     }
 
-    async fn of(
+    async fn count_logs(
+        &mut self,
         archive: &Archive,
-        until: Ts,
-        metas: Vec<String>,
-    ) -> Result<Truncation, StorageError> {
-        let (mut logs, mut bytes) = (0, 0);
-        let mut outlines = futures::stream::iter(&metas)
+        metas: &[String],
+    ) -> Result<(), StorageError> {
+        let mut outlines = futures::stream::iter(metas)
             .map(|path| logs_of(archive, path))
             .buffer_unordered(AT_A_TIME)
             .boxed();
@@ -136,16 +158,10 @@ impl Truncation {
                 Err(error) if error.kind == StorageErrorKind::PermissionDenied => continue,
                 outline => outline?,
             };
-            logs += found.len() as u64;
-            bytes += found.iter().map(|log| log.size).sum::<u64>();
+            self.logs += found.len() as u64;
+            self.bytes += found.iter().map(|log| log.size).sum::<u64>();
         }
-        drop(outlines);
-        Ok(Truncation {
-            until,
-            metas,
-            logs,
-            bytes,
-        })
+        Ok(())
     }
 
     /// Removes it. From the first step on the archive says that it begins at [`Truncation::until`]. `gone` hears of each

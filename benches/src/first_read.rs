@@ -40,8 +40,8 @@ const WRITES: u64 = 100;
 const KEYS: u64 = 1_000;
 const LATENCY: Duration = Duration::from_millis(20);
 /// Names in one page of a cloud's listing.
-const PAGE: usize = 1_000;
-const METAS_PER_SEAL_PART: usize = 8_192;
+pub const PAGE: usize = 1_000;
+const METAS_PER_SEAL_PART: usize = 25_000;
 
 /// Prints seconds, requests and bytes.
 pub fn run(metas: u64) -> Result<()> {
@@ -50,31 +50,72 @@ pub fn run(metas: u64) -> Result<()> {
             let (end, writes) = (flush_ts(metas - 1), WRITES.min(metas));
             let storage = write_archive(metas, writes, is_sealed).await?;
             let index: u64 = storage.list(META_INDEX_DIR).await?.iter().map(|object| object.size).sum();
-            let counted = Arc::new(ChangedStorage { storage, change: Counted::default() });
-            let dir = tempfile::tempdir()?;
-            let options = Options {
-                temp_dir: dir.path().to_owned(),
-                cache_bytes: 1 << 30,
-                index_dir: Some(dir.path().join("indexes")),
-                access: Access::Lookups,
-            };
-            let began = Instant::now();
-            let mut source = LogSource::at(Timeline::open(counted.clone(), Env::default()).await?, When::at(end));
-            source.keys = KeySelection::key(&key(KEYS / 2));
-            let data = PastData::open(source, Versions::Newest, options).await?;
-            let found = data.while_read(data.get(&key(KEYS / 2), end)).await?;
+            let (counted, began) = (delayed(storage), Instant::now());
+            let (value, slices) = get(counted.clone(), &key(KEYS / 2), end).await?;
             let seconds = began.elapsed().as_secs_f64();
-            let value = found.and_then(|found| found.value);
-            if value.as_deref() != Some(&value_of(writes - 1)[..]) || !data.plan().trust(Purpose::Keys).is_exact() {
-                return Err(format!("the value is {value:?}, with the verdict {:?}", data.plan().trust(Purpose::Keys).findings).into());
+            if value != Some(value_of(writes - 1)) {
+                return Err(format!("the value is {value:?}").into());
             }
-            expect_count("slices in the plan", data.plan().slices.write.slices, writes)?;
+            expect_count("slices in the plan", slices, writes)?;
             let [bytes, index] = [counted.change.bytes.load(Relaxed), index].map(|bytes| bytes as f64 / 1e6);
             let requests = counted.change.requests.load(Relaxed);
             println!("first-read {proof} metas={metas} {seconds:.1} s, {requests} requests, {bytes:.1} MB; the index has {index:.0} MB");
         }
         Ok(())
     })
+}
+
+/// Adds the latency of a cloud to reads and listings, and counts them.
+pub fn delayed(storage: SharedStorage) -> Arc<ChangedStorage<Counted>> {
+    Arc::new(ChangedStorage {
+        storage,
+        change: Counted::default(),
+    })
+}
+
+/// Reads a key with a cold cache. Returns its value and the number of planned slices, and fails unless the result is exact.
+pub async fn get(storage: SharedStorage, key: &[u8], at: Ts) -> Result<(Option<Vec<u8>>, u64)> {
+    let dir = tempfile::tempdir()?;
+    let options = Options {
+        temp_dir: dir.path().to_owned(),
+        cache_bytes: 1 << 30,
+        index_dir: Some(dir.path().join("indexes")),
+        access: Access::Lookups,
+    };
+    let mut source = LogSource::at(Timeline::open(storage, Env::default()).await?, When::at(at));
+    source.keys = KeySelection::key(key);
+    let data = PastData::open(source, Versions::Newest, options).await?;
+    let found = data.while_read(data.get(key, at)).await?;
+    let trust = data.plan().trust(Purpose::Keys);
+    if !trust.is_exact() {
+        return Err(format!("the verdict is {:?}", trust.findings).into());
+    }
+    let value = found.and_then(|found| found.value.as_deref().map(<[u8]>::to_vec));
+    Ok((value, data.plan().slices.write.slices))
+}
+
+/// Seals an interval that has these metas.
+pub async fn write_seals(
+    storage: &SharedStorage,
+    (from, until): (Ts, Ts),
+    metas: &[SealedMeta],
+) -> Result<()> {
+    let mut seals = Seals {
+        from,
+        until,
+        ..Seals::default()
+    };
+    for metas in metas.chunks(METAS_PER_SEAL_PART) {
+        let (part, bytes) = SealPart::encode(until, metas)?;
+        storage.put(&part.path(), bytes.into()).await?;
+        seals.parts.push(part);
+    }
+    let clock = Env::default().clock;
+    catalog::update(storage.as_ref(), clock.as_ref(), |catalog| {
+        catalog.seals = seals.clone()
+    })
+    .await?;
+    Ok(())
 }
 
 fn flush_ts(flush: u64) -> Ts {
@@ -92,20 +133,7 @@ async fn write_archive(metas: u64, writes: u64, is_sealed: bool) -> Result<Share
     let meta = move |flush| meta(flush, values.get(&flush), is_sealed);
     let described: Vec<_> = (0..metas).map(|flush| meta(flush).0).collect();
     if is_sealed {
-        let mut seals = Seals {
-            from: Ts::new(STEP),
-            until: end,
-            ..Seals::default()
-        };
-        for metas in described.chunks(METAS_PER_SEAL_PART) {
-            let (part, bytes) = SealPart::encode(end, metas)?;
-            stored.put(&part.path(), bytes.into()).await?;
-            seals.parts.push(part);
-        }
-        catalog::update(stored.as_ref(), env.clock.as_ref(), |catalog| {
-            catalog.seals = seals.clone()
-        })
-        .await?;
+        write_seals(&stored, (Ts::new(STEP), end), &described).await?;
     }
     let objects = described.into_iter().map(|meta| ObjectInfo {
         path: format!("{META_DIR}{}", meta.name),
@@ -155,16 +183,20 @@ fn meta(flush: u64, value: Option<&DataFileGroup>, is_sealed: bool) -> (SealedMe
         .add_to(&path);
         bytes = note.append_to(&bytes, &metadata.file_groups[0].path);
     }
-    let described = SealedMeta {
+    (describe(path, &name, &bytes), bytes)
+}
+
+/// The entry of a meta in a seal.
+pub fn describe(mut path: String, name: &MetaName, bytes: &[u8]) -> SealedMeta {
+    SealedMeta {
         name: path.split_off(META_DIR.len()),
         size: bytes.len() as u64,
-        checksum: seal::checksum(&bytes),
+        checksum: seal::checksum(bytes),
         min_ts: name.min_ts,
         max_ts: name.max_ts,
         keys: Default::default(),
         listed: name.flush_ts,
-    };
-    (described, bytes)
+    }
 }
 
 fn key(number: u64) -> Vec<u8> {
@@ -206,8 +238,8 @@ async fn write_value(storage: &SharedStorage, flush: u64, write: u64) -> Result<
 
 /// Counts and delays reads and listings.
 #[derive(Default)]
-struct Counted {
-    requests: AtomicU64,
+pub struct Counted {
+    pub requests: AtomicU64,
     bytes: AtomicU64,
 }
 

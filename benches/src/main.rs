@@ -34,6 +34,7 @@ mod parallel;
 mod pause;
 mod planning;
 mod restore;
+mod retained;
 mod rows;
 mod sorting;
 mod stages;
@@ -92,7 +93,7 @@ struct Args {
     /// bench.
     #[arg(long, default_value_t = 10_000, value_parser = positive())]
     regions: usize,
-    /// Metas of the archives of `gaps`, `month`, `planning` and `first-read`.
+    /// Metas of the archives of `gaps`, `month`, `planning`, `first-read` and `retained`.
     #[arg(long, default_value_t = 100_000, value_parser = value_parser!(u64).range(log_store::STORES..))]
     metas: u64,
     /// Days of the longest log whose opening is measured.
@@ -171,6 +172,7 @@ fn benchmarks() -> Vec<Benchmark> {
         ("opening", |args| opening::run(args.days)),
         ("planning", |args| planning::run(args.metas)),
         ("first-read", |args| first_read::run(args.metas)),
+        ("retained", |args| retained::run(args.metas)),
         ("parallel", |args| parallel::run(4 * args.megabytes)),
         ("workers", |args| {
             workers::run(4 * args.megabytes, 10.0 * args.seconds)

@@ -2,6 +2,8 @@
 //! Compared with the bytes that clients wrote.
 
 use std::collections::HashSet;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Instant;
 
 use pitr_archive::sorted::SortRequest;
 use pitr_archive::sorted::pace::Limits;
@@ -11,12 +13,14 @@ use pitr_format::sorted_part::SORTED_DIR;
 use pitr_format::{RecordBatch, Ts};
 use pitr_operations::log::compact::{self, LEAST_BYTES, PART_BYTES};
 use pitr_operations::snapshot::derived_snapshot;
+use pitr_operations::verification::replayed_state;
 use pitr_storage::{SharedStorage, open_url};
 use pitr_timeline::{LogSource, Timeline};
 
 use crate::Result;
 use crate::capture::runtime;
 use crate::check::expect_count;
+use crate::first_read::delayed;
 use crate::gaps::write_head;
 use crate::log_store::{LogStore, REGIONS, STORES, region_start};
 use crate::rows::{Row, Rows, Shape};
@@ -66,6 +70,7 @@ pub fn run(flushes: u64) -> Result<()> {
             all.bytes as f64 / 1e6,
             all.bytes as f64 / written.bytes as f64
         );
+        compare_restores(&storage).await?;
         let archive = Archive::open(storage.clone(), Env::default()).await?;
         let dir = tempfile::tempdir()?;
         let source = LogSource::whole(Timeline::of(archive).await?);
@@ -78,6 +83,35 @@ pub fn run(flushes: u64) -> Result<()> {
         }
         Ok(())
     })
+}
+
+/// Prints how long a restore into nothing takes at 20 ms per request, with and without the sorted log.
+async fn compare_restores(storage: &SharedStorage) -> Result<()> {
+    let mut digests = Vec::new();
+    for kind in ["sorted", "unsorted"] {
+        let (slow, dir, began) = (
+            delayed(storage.clone()),
+            tempfile::tempdir()?,
+            Instant::now(),
+        );
+        let mut archive = Archive::open(slow.clone(), Env::default()).await?;
+        if kind == "unsorted" {
+            archive.ignore_sorted_parts();
+        }
+        let state = LogSource::whole(Timeline::of(archive).await?)
+            .open()
+            .await?;
+        digests.push(replayed_state::digest(&state, dir.path()).await?);
+        let (seconds, requests) = (
+            began.elapsed().as_secs_f64(),
+            slow.change.requests.load(Relaxed),
+        );
+        println!("month {kind} restore: {seconds:.1} s, {requests} requests");
+    }
+    if digests[0] != digests[1] {
+        return Err("the sorted log has other data".into());
+    }
+    Ok(())
 }
 
 /// Objects and their bytes.

@@ -172,7 +172,7 @@ impl Storage for LocalStorage {
 
 fn remove_leftovers(root: &Path, older_than: Duration) -> io::Result<u64> {
     let mut removed = 0;
-    for (path, meta) in files_below(root, root, "", "")? {
+    visit_files(root, root, "", "", |path, meta| {
         let leftover = path
             .file_name()
             .and_then(|n| n.to_str())
@@ -180,7 +180,7 @@ fn remove_leftovers(root: &Path, older_than: Duration) -> io::Result<u64> {
         if leftover && is_older(&meta, older_than) && fs::remove_file(&path).is_ok() {
             removed += 1;
         }
-    }
+    })?;
     Ok(removed)
 }
 
@@ -199,27 +199,33 @@ fn list<T>(
     let directory = prefix
         .rsplit_once('/')
         .map_or(root.to_path_buf(), |(dir, _)| root.join(dir));
-    let files = files_below(root, &directory, prefix, after)?;
-    let objects = files.into_iter().filter_map(|(path, meta)| {
+    let mut objects = Vec::new();
+    visit_files(root, &directory, prefix, after, |path, meta| {
         // A name that is not UTF-8 is no object's.
-        let path = path.strip_prefix(root).ok()?.to_str()?.to_owned();
-        let size = meta.len();
-        let is_wanted = is_listed(&path, prefix) && *path > *after;
-        is_wanted.then(|| describe(ObjectInfo { path, size }, &meta))
-    });
-    Ok(objects.collect())
+        if let Some(name) =
+            name_of(root, &path).filter(|name| is_listed(name, prefix) && *name > after)
+        {
+            let (path, size) = (name.to_owned(), meta.len());
+            objects.push(describe(ObjectInfo { path, size }, &meta));
+        }
+    })?;
+    Ok(objects)
 }
 
-/// Every file below a directory, links followed. What vanishes meanwhile is left out; what is there
+fn name_of<'a>(root: &Path, path: &'a Path) -> Option<&'a str> {
+    path.strip_prefix(root).ok()?.to_str()
+}
+
+/// Visits every file below a directory, links followed. What vanishes meanwhile is left out; what is there
 /// and cannot be looked at is an error, unless it is foreign. Files whose names do not begin with `prefix`, or sort up to `after`, may be
 /// left out.
-fn files_below(
+fn visit_files(
     root: &Path,
     directory: &Path,
     prefix: &str,
     after: &str,
-) -> io::Result<Vec<(PathBuf, Metadata)>> {
-    let mut files = Vec::new();
+    mut visit: impl FnMut(PathBuf, Metadata),
+) -> io::Result<()> {
     let mut directories = vec![directory.to_path_buf()];
     while let Some(directory) = directories.pop() {
         let entries = match fs::read_dir(&directory) {
@@ -231,20 +237,25 @@ fn files_below(
             }
             other => other.map_err(|e| at(&directory, &e))?,
         };
+        // A partial listing skips nearly all entries, so it should not parse the path of each.
+        let folder = name_of(root, &directory);
+        let separator = if folder == Some("") { "" } else { "/" };
         for entry in entries {
             let entry = entry.map_err(|e| at(&directory, &e))?;
-            let path = entry.path();
-            let name = path.strip_prefix(root).ok().and_then(Path::to_str);
+            let name = folder
+                .zip(entry.file_name().to_str())
+                .map(|(folder, file)| [folder, separator, file].concat());
             let is_unwanted = |name: &str| {
                 // If `after` begins with the name, this may be a folder with later names in it.
                 !name.starts_with(prefix) || name < after && !after.starts_with(name)
             };
-            if name.is_some_and(is_unwanted) {
+            if name.as_deref().is_some_and(is_unwanted) {
                 continue;
             }
+            let path = entry.path();
             match fs::metadata(&path) {
                 Ok(meta) if meta.is_dir() => directories.push(path),
-                Ok(meta) if meta.is_file() => files.push((path, meta)),
+                Ok(meta) if meta.is_file() => visit(path, meta),
                 Ok(_) => {}
                 Err(_)
                     if fs::symlink_metadata(&path)
@@ -253,13 +264,13 @@ fn files_below(
             }
         }
     }
-    Ok(files)
+    Ok(())
 }
 
 /// Whether no object can be in a folder: the root of a mount has `lost+found`, `.snapshot`, `System Volume Information`,
 /// which their owners alone may read. The folders at the root of an archive have plain names.
 fn is_foreign(root: &Path, directory: &Path) -> bool {
-    let name = directory.strip_prefix(root).ok().and_then(Path::to_str);
+    let name = name_of(root, directory);
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_".contains(c);
     name.is_some_and(|name| !name.contains('/') && !name.chars().all(is_plain))
 }

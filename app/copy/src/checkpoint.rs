@@ -27,6 +27,8 @@ type Times = (Ts, Ts);
 
 /// Checkpoints that stay, for readers that have just listed them.
 const RETAINED_CHECKPOINTS: usize = 3;
+/// A copy also retains the seals that its source has merged, so it can have many more than this one page of a listing.
+const LISTED_SEALS: usize = 1_000;
 const MAX_CLOCK_SKEW_MS: u64 = 60_000;
 pub(crate) const CHECKPOINT_REMEDY: &str = "replace `v1/global_checkpoint/` there with that of an intact copy, or of an older version of the bucket";
 
@@ -43,13 +45,20 @@ pub(crate) async fn copy_seals(transfer: &Transfer, pair: &Pair) -> Result<Vec<D
     if parts.is_empty() {
         return Ok(damage);
     }
-    let copied = transfer.to.list(SEALS_DIR).await?;
+    let copied = transfer
+        .to
+        .list_after(SEALS_DIR, SEALS_DIR, LISTED_SEALS)
+        .await?;
     for part in parts {
         let path = part.path();
-        if copied
-            .binary_search_by(|object| object.path.cmp(&path))
-            .is_ok()
-        {
+        let is_copied = if copied.len() < LISTED_SEALS {
+            copied.iter().any(|listed| listed.object.path == path)
+        } else {
+            // A full pass checks those that the catalog names.
+            pair.copy.catalog().seals.parts.contains(part)
+                || transfer.to.head(&path).await?.is_some()
+        };
+        if is_copied {
             continue;
         }
         match transfer.get_seal(&transfer.from, part).await? {

@@ -27,6 +27,10 @@ use crate::{checkpoint, findings, log, other_tools, remaining, snapshots, states
 
 /// How often a running copy compares the names of all metas instead of the recent ones, and proves the whole copy.
 const FULL_PASS_INTERVAL: Duration = Duration::from_secs(3600);
+/// A full pass of a large copy reads every meta, so each of these many metas adds an interval.
+const METAS_PER_INTERVAL: u64 = 50_000;
+/// The source is checked for gaps as often.
+const MAX_INTERVALS: u64 = 12;
 /// How long a snapshot with a damaged file is left alone, and how often retention runs.
 const RETRY_INTERVAL: Duration = Duration::from_secs(600);
 
@@ -44,7 +48,8 @@ pub struct Copier {
     transfer: Transfer,
     /// An empty storage is then a copy that has disappeared, for example with its mount.
     has_begun: AtomicBool,
-    last_full_pass: Mutex<Option<Instant>>,
+    /// `None` if it is due at once.
+    next_full_pass: Mutex<Option<Instant>>,
     watched: Mutex<Option<Arc<Watched>>>,
     /// What the last full pass could not recover.
     lost: Mutex<Vec<Damage>>,
@@ -73,7 +78,7 @@ impl Copier {
         Copier {
             transfer: Transfer::new(source, copy, options, Arc::default()),
             has_begun: AtomicBool::new(false),
-            last_full_pass: Mutex::default(),
+            next_full_pass: Mutex::default(),
             watched: Mutex::default(),
             lost: Mutex::default(),
 
@@ -232,7 +237,7 @@ impl Copier {
         let has_copied = Box::pin(states::copy_all(&self.transfer, &mut damage)).await?;
         if has_copied {
             // A truncation may have been deleting files that the new states share.
-            *self.last_full_pass.lock() = None;
+            *self.next_full_pass.lock() = None;
         }
         Ok(damage)
     }
@@ -249,7 +254,7 @@ impl Copier {
                     .any(|at| !current.snapshots.contains(at))
                 || earlier.objects.have_shrunk(&self.transfer.to).await?)
         {
-            *self.last_full_pass.lock() = None;
+            *self.next_full_pass.lock() = None;
         }
         *self.watched.lock() = Some(Arc::new(current));
         Ok(())
@@ -262,9 +267,9 @@ impl Copier {
     ) -> Result<CopyReport, Failure> {
         let transfer = &self.transfer;
         let is_full = self
-            .last_full_pass
+            .next_full_pass
             .lock()
-            .is_none_or(|at| at.elapsed() >= FULL_PASS_INTERVAL);
+            .is_none_or(|at| at <= Instant::now());
         let depth = if is_full { Depth::Full } else { Depth::Recent };
         let pair = destination::prepare(transfer, !self.has_begun.load(Relaxed), depth).await?;
         damage.extend(checkpoint::copy_seals(transfer, &pair).await?);
@@ -284,7 +289,8 @@ impl Copier {
             RecentObjects::list(&transfer.to, pair.source.info.log_max.unwrap_or_default()).await?;
         let holes = checkpoint::advance(transfer, &pair, &pass, &of_source, is_full).await?;
         if is_full {
-            *self.last_full_pass.lock() = Some(start.began);
+            let intervals = (pass.listed / METAS_PER_INTERVAL + 1).min(MAX_INTERVALS);
+            *self.next_full_pass.lock() = Some(start.began + FULL_PASS_INTERVAL * intervals as u32);
         }
         damage.extend(pass.damage);
         damage.truncate(MAX_NAMED);

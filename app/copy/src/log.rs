@@ -1,6 +1,11 @@
 //! Copies the metas that the copy lacks, each after its log files.
 
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
 use bytes::Bytes;
+use futures::future::try_join_all;
+use futures::stream::TryReadyChunksError;
 use futures::{StreamExt, TryStreamExt};
 use parking_lot::Mutex;
 use pitr_archive::Damage;
@@ -29,12 +34,15 @@ pub(crate) struct LogPass {
     pub lacking: Vec<(Ts, Ts)>,
     /// Whether there were metas, and none of them had a chain.
     pub is_unchained: bool,
+    /// The metas of the copy that were listed.
+    pub listed: u64,
 }
 
 /// A meta that is intact as far as it shows by itself.
 pub(crate) struct CheckedMeta {
     pub path: String,
     pub bytes: Bytes,
+    pub store_id: i64,
     pub max_ts: Ts,
     pub logs: Vec<StoredObject>,
     /// The claim under which a sidecar wrote it.
@@ -61,6 +69,7 @@ impl CheckedMeta {
         Ok(CheckedMeta {
             path: path.to_owned(),
             bytes,
+            store_id: content.store_id,
             max_ts: content.max_ts,
             logs,
             claim: note.map(|note| note.claim),
@@ -80,7 +89,7 @@ pub(crate) async fn copy_metas(
         .map(|copied| copied.earlier(OVERLAP_MS));
     let clock = transfer.options.env.clock.as_ref();
     let compacted = &CompactedLog::read(transfer.from.as_ref(), clock, |_| false).await?;
-    let chains = &Mutex::new(None);
+    let (chains, count) = (&Mutex::new(None), &AtomicU64::new(0));
     let names = (
         names_since(&transfer.from, since).await?,
         names_since(&transfer.to, since).await?,
@@ -95,6 +104,7 @@ pub(crate) async fn copy_metas(
             }
             while copy.peek().await?.is_some_and(|own| own.object.path < path) {
                 copy.next().await?;
+                count.fetch_add(1, Relaxed);
             }
             let own = copy.peek().await?.filter(|own| own.object.path == path);
             match own.map(|own| own.object.size) {
@@ -123,27 +133,54 @@ pub(crate) async fn copy_metas(
         }
         Ok((path, meta))
     });
-    let mut prepared = prepared.try_buffered(transfer.options.concurrency).boxed();
+    let concurrency = transfer.options.concurrency;
+    let mut batches = prepared
+        .try_buffered(concurrency)
+        .try_ready_chunks(concurrency)
+        .boxed();
     let mut pass = LogPass::default();
-    while let Some((path, meta)) = prepared.try_next().await? {
-        match meta {
-            Ok(Some(meta)) => {
-                transfer
-                    .put(&meta.path, meta.bytes.into(), Write::New)
-                    .await?
-            }
-            Ok(None) => {}
-            Err(damage) => {
-                let times = times_of(&path);
-                // What a truncation has just deleted is not damage. The checkpoint accounts for it.
-                if times.1 > truncated_to(transfer.from.as_ref(), clock).await? {
-                    pass.add(damage, times);
+    while let Some(batch) = batches.next().await {
+        // The metas before a failure are still written, so that every pass makes progress.
+        let (batch, result) = match batch {
+            Ok(batch) => (batch, Ok(())),
+            Err(TryReadyChunksError(batch, failure)) => (batch, Err(failure)),
+        };
+        let mut metas = Vec::new();
+        for (path, meta) in batch {
+            match meta {
+                Ok(meta) => metas.extend(meta),
+                Err(damage) => {
+                    let times = times_of(&path);
+                    // What a truncation has just deleted is not damage. The checkpoint accounts for it.
+                    if times.1 > truncated_to(transfer.from.as_ref(), clock).await? {
+                        pass.add(damage, times);
+                    }
                 }
             }
         }
+        write_in_order(transfer, metas).await?;
+        result?;
     }
     pass.is_unchained = *chains.lock() == Some(false);
+    pass.listed = count.load(Relaxed);
     Ok(pass)
+}
+
+/// Writes the metas of each store in order, and those of different stores concurrently: a chain never leaves its store.
+async fn write_in_order(transfer: &Transfer, metas: Vec<CheckedMeta>) -> Result<(), Failure> {
+    let mut by_store = BTreeMap::<_, Vec<_>>::new();
+    for meta in metas {
+        by_store.entry(meta.store_id).or_default().push(meta);
+    }
+    let writes = by_store.into_values().map(|metas| async move {
+        for meta in metas {
+            transfer
+                .put(&meta.path, meta.bytes.into(), Write::New)
+                .await?;
+        }
+        Ok(())
+    });
+    try_join_all(writes).await.map(drop)
 }
 
 async fn names_since(
@@ -152,7 +189,7 @@ async fn names_since(
 ) -> Result<MetaNames<'_>, StorageError> {
     match since {
         Some(since) => MetaNames::since(storage, since).await,
-        None => Ok(MetaNames::between(storage, META_DIR.to_owned(), None)),
+        None => Ok(MetaNames::all(storage)),
     }
 }
 
@@ -229,5 +266,48 @@ pub(crate) fn times_of(path: &str) -> (Ts, Ts) {
         Some(name) if name.max_ts.is_zero() => (name.flush_ts.prev(), name.flush_ts),
         Some(name) => (name.min_ts.prev(), name.max_ts.max(name.flush_ts)),
         None => (Ts::ZERO, Ts::MAX),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+    use std::time::Duration;
+
+    use pitr_storage::fault::{Call, Fault, FaultPlan, FaultyStorage, Rule};
+    use pitr_storage::open_url;
+
+    use super::*;
+    use crate::transfer::Options;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_slow_meta_delays_only_the_later_ones_of_its_store() {
+        let delay = Duration::from_secs(10);
+        let slow = Rule::always(Call::Write, Fault::Delay(delay)).on_names(|name| name == "a");
+        let copy = open_url("memory://").unwrap();
+        let options = Options {
+            env: Default::default(),
+            temp_dir: Default::default(),
+            concurrency: Options::CONCURRENCY,
+            bytes_per_second: 0,
+        };
+        let to = FaultyStorage::new(copy.clone(), FaultPlan::none().with(slow));
+        let transfer = Transfer::new(copy.clone(), to, options, Arc::default());
+        let metas = [("a", 1), ("b", 2), ("c", 1), ("d", 2)].map(|(path, store_id)| CheckedMeta {
+            path: path.to_owned(),
+            bytes: Bytes::new(),
+            store_id,
+            max_ts: Ts::ZERO,
+            logs: Vec::new(),
+            claim: None,
+        });
+
+        let writing = write_in_order(&transfer, metas.into());
+        assert!(tokio::time::timeout(delay / 2, writing).await.is_err());
+        let written = copy.list("").await.unwrap();
+        assert_eq!(
+            Vec::from_iter(written.iter().map(|it| &it.path)),
+            ["b", "d"]
+        );
     }
 }

@@ -62,10 +62,18 @@ impl RecentObjects {
     /// Returns whether one of them has disappeared or was truncated.
     pub async fn have_shrunk(&self, copy: &SharedStorage) -> Result<bool, StorageError> {
         let now = RecentObjects::list(copy, self.checkpoint).await?;
-        Ok(self
-            .sizes
-            .iter()
-            .any(|(path, size)| now.sizes.get(path) < Some(size)))
+        for (path, size) in &self.sizes {
+            // A new log file of one store pushes those of the next stores off the page.
+            if now.sizes.get(path) < Some(size)
+                && copy
+                    .head(path)
+                    .await?
+                    .is_none_or(|found| found.size < *size)
+            {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 }
 
@@ -115,7 +123,7 @@ async fn copy_log_files(transfer: &Transfer, proof: &Coverage) -> Result<(), Fai
         }
     }
     // Their digests are in their metas.
-    let mut names = MetaNames::between(&transfer.to, META_DIR.to_owned(), None);
+    let mut names = MetaNames::all(&transfer.to);
     let times = joined(wanted.values().copied());
     while !wanted.is_empty()
         && let Some(listed) = names.next().await?
@@ -188,4 +196,25 @@ async fn record_gaps(
     })
     .await?;
     Ok(lost)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn an_object_that_leaves_the_watched_page_is_lost_only_if_it_is_gone() {
+        let copy = pitr_storage::open_url("memory://").unwrap();
+        let checkpoint = Ts::compose(1_790_000_000_000, 0);
+        let path = |number: usize| format!("{}1/{number:04}.log", log_folder(checkpoint));
+        for number in 1..=MAX_WATCHED {
+            copy.put(&path(number), "x".into()).await.unwrap();
+        }
+        let watched = RecentObjects::list(&copy, checkpoint).await.unwrap();
+
+        copy.put(&path(0), "x".into()).await.unwrap();
+        assert!(!watched.have_shrunk(&copy).await.unwrap());
+        copy.delete(&path(MAX_WATCHED)).await.unwrap();
+        assert!(watched.have_shrunk(&copy).await.unwrap());
+    }
 }

@@ -63,6 +63,7 @@ impl<H: Host> Job<H> for Index {
             .measured
             .is_none_or(|at| at.elapsed() >= MEASURE_CHECK_INTERVAL);
         let (name, ranges) = (host.task_name().to_owned(), host.ranges().to_vec());
+        let interval = self.interval();
         let working = host.execute(Load::Metadata, async move |workspace| {
             if measures
                 && let Err(error) = meta_index::add_key_sections(&storage, &workspace.env).await
@@ -75,7 +76,8 @@ impl<H: Host> Job<H> for Index {
                 return indexed;
             }
             let maintained = catalog::maintain(&storage, &name, &ranges).await;
-            let measured = measure_daily(&storage).await;
+            let measured =
+                index_during(measure_daily(&storage), &storage, &workspace.env, interval).await;
             indexed.and_then(|metas| maintained.and(measured).map(|()| metas))
         });
         let metas = working.await?;
@@ -89,6 +91,28 @@ impl<H: Host> Job<H> for Index {
             self.stores = u32::try_from(checkpoints.len()).unwrap_or(u32::MAX);
         }
         Ok(())
+    }
+}
+
+/// Keeps the index current during `work`. A listing of a large archive takes minutes.
+async fn index_during<T>(
+    work: impl Future<Output = T>,
+    storage: &SharedStorage,
+    env: &Env,
+    interval: Duration,
+) -> T {
+    let indexing = async {
+        loop {
+            tokio::time::sleep(interval).await;
+            if let Err(failure) = Box::pin(index_metas(storage, env)).await {
+                tracing::info!(reason = failure.one_line(), "cannot extend the index");
+            }
+        }
+    };
+    tokio::select! {
+        biased;
+        result = work => result,
+        never = indexing => never,
     }
 }
 
@@ -107,7 +131,22 @@ async fn index_metas(storage: &SharedStorage, env: &Env) -> Result<u64, Failure>
 
 #[cfg(test)]
 mod tests {
+    use pitr_storage::fault::{FaultPlan, FaultyStorage};
+
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_slow_measurement_does_not_delay_the_index() {
+        let inner = pitr_storage::open_url("memory://").unwrap();
+        let counted = FaultyStorage::new(inner, FaultPlan::none());
+        let (storage, env): (SharedStorage, _) = (counted.clone(), Env::default());
+        index_metas(&storage, &env).await.unwrap();
+        let per_run = counted.counters().lists;
+
+        let measurement = tokio::time::sleep(INTERVAL * 7 / 2);
+        index_during(measurement, &storage, &env, INTERVAL).await;
+        assert_eq!(counted.counters().lists, 4 * per_run);
+    }
 
     #[test]
     fn a_large_cluster_is_indexed_once_in_each_flush_interval() {

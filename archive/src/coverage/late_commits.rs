@@ -8,7 +8,7 @@ use pitr_format::{Cf, EncodedRange, Ts};
 use pitr_storage::StorageError;
 
 use super::map::Stretch;
-use crate::open::{Archive, MetaWalk, meta_paths};
+use crate::open::{Archive, MetaNames, MetaWalk};
 
 /// See the module.
 pub(super) struct LateCommits {
@@ -51,8 +51,11 @@ impl LateCommits {
         if self.first_loss_in((self.oldest_begin, Ts::MAX)).is_none() {
             return Ok(Vec::new());
         }
-        let mut paths = meta_paths(archive.storage()).await?;
-        paths.retain(|path| span_of(path).is_some_and(|span| self.first_loss_in(span).is_some()));
+        let paths = MetaNames::all(archive.storage())
+            .paths_where(|meta| {
+                span_of(&meta.path).is_some_and(|span| self.first_loss_in(span).is_some())
+            })
+            .await?;
         let clock = archive.env().clock.clone();
         let mut walk = MetaWalk::over(archive.storage().clone(), clock, paths);
         let mut stretches = Vec::new();

@@ -16,6 +16,7 @@ mod chains;
 mod late_commits;
 mod map;
 mod meta_proof;
+mod name_map;
 mod outline;
 mod past_log;
 mod proof;
@@ -130,7 +131,9 @@ pub(crate) async fn look_twice(
     }
     loop {
         let mut metas = Metas::listing(archive).await?;
-        metas.leave_out(|meta| scope.excludes(meta));
+        if scope.is_limited() {
+            metas.leave_out(|meta| scope.excludes(meta))?;
+        }
         if let Some(coverage) = look(archive, metas, scope.until, kept).await? {
             return Ok(coverage);
         }
@@ -152,13 +155,17 @@ async fn look(
     if is_trusting && !compacted.compactions.is_empty() {
         return Ok(None);
     }
-    // The index has no versions by which a meta could be known again.
-    let kept = kept.filter(|_| !is_trusting);
+    let kept = kept.filter(|_| metas.has_versions());
     let info = &archive.info;
     let start = begin_of(info);
     let from = start.unwrap_or(Ts::ZERO);
     // Listed later: a writer puts the logs of a meta first.
-    let logs = Logs::list(storage, from, info.log_max.unwrap_or_default().max(until)).await?;
+    let logs = Logs::list(
+        archive.storage(),
+        from,
+        info.log_max.unwrap_or_default().max(until),
+    )
+    .await?;
     let mut known = load(archive, kept).await;
     let mut map = CoverageMap::new(ranges_of(info), from);
     let mut chains = Chains::new(from, compacted.compactions.clone());
@@ -260,7 +267,7 @@ async fn look(
             }
         }
     }
-    drop(metas);
+    drop((metas, logs));
     late.add_loss(chains.removed_until);
     let uncaptured = chains.uncaptured.stretches(info, until);
     let missing = chains.finish(until, &mut map);

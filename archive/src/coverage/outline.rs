@@ -2,7 +2,7 @@
 //! hundreds of thousands, and usually none of them changes. One that was written again is read again, and so are all where the
 //! storage does not list versions.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::{fs, io};
 
@@ -10,16 +10,18 @@ use bytes::Bytes;
 use pitr_env::Clock;
 use pitr_format::Ts;
 use pitr_format::chain::{ChainLink, ChainNote};
-use pitr_format::object_name::{LOG_SUFFIX, MetaName, ROOT_DIR, log_folder};
+use pitr_format::object_name::{MetaName, ROOT_DIR, log_folder};
 use pitr_format::{meta, seal};
-use pitr_storage::{ObjectInfo, ObjectVersion, Storage, StorageError};
+use pitr_storage::{ObjectVersion, SharedStorage, Storage, StorageError};
 use prost::Message;
 
 use super::chains::SeenMeta;
+use super::name_map::NameMap;
 use crate::compacted::CompactedLog;
 use crate::damage::Damage;
 use crate::fetch::{ATTEMPTS, get};
 use crate::meta_index::reader::FoundMeta;
+use crate::open::MetaNames;
 
 /// Bytes of all outlines that are kept, twice as many as 100,000 metas of ordinary stores take. An archive with more is
 /// read anew each time.
@@ -68,7 +70,7 @@ struct Kept {
 
 /// Sizes of log objects, by the checksums of their names: whole names would take hundreds of megabytes.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Logs(HashMap<u64, u64>);
+pub(super) struct Logs(NameMap<u64>);
 
 pub(super) fn checksum(bytes: &[u8]) -> u64 {
     let mut digest = crc64fast::Digest::new();
@@ -78,26 +80,32 @@ pub(super) fn checksum(bytes: &[u8]) -> u64 {
 
 impl Logs {
     /// Lists every log object of a log that reaches from `begin` to `end`.
-    pub async fn list(storage: &dyn Storage, begin: Ts, end: Ts) -> Result<Logs, StorageError> {
-        let mut logs = Logs::default();
-        for prefix in log_prefixes(begin, end) {
-            logs.extend(storage.list(&prefix).await?);
-        }
-        Ok(logs)
+    pub async fn list(storage: &SharedStorage, begin: Ts, end: Ts) -> Result<Logs, StorageError> {
+        Logs::list_after(storage, "", (begin, end)).await
     }
 
     /// Lists those that have records after `first`, provided that they are named as ours are.
     pub async fn list_since(
-        storage: &dyn Storage,
+        storage: &SharedStorage,
         first: Ts,
         end: Ts,
     ) -> Result<Logs, StorageError> {
-        let (mut logs, after) = (Logs::default(), log_folder(first));
-        for prefix in log_prefixes(first, end) {
-            let listed = storage.list_after(&prefix, &after, usize::MAX).await?;
-            logs.extend(listed.into_iter().map(|listed| listed.object));
+        Logs::list_after(storage, &log_folder(first), (first, end)).await
+    }
+
+    async fn list_after(
+        storage: &SharedStorage,
+        after: &str,
+        (begin, end): (Ts, Ts),
+    ) -> Result<Logs, StorageError> {
+        let mut sizes = NameMap::default();
+        for prefix in log_prefixes(begin, end) {
+            let mut names = MetaNames::of_logs(storage, &prefix, after);
+            while let Some(log) = names.next().await? {
+                sizes.insert(checksum(log.object.path.as_bytes()), log.object.size);
+            }
         }
-        Ok(logs)
+        Ok(Logs(sizes))
     }
 
     /// Adds those of a meta that have records after `after` and up to `until`.
@@ -107,8 +115,9 @@ impl Logs {
             .iter()
             .filter(|log| after.get() < log.max_ts && log.min_ts <= until.get());
         for log in needed {
-            let size = self.0.entry(checksum(log.path.as_bytes())).or_default();
-            *size = log.size.max(*size);
+            let name = checksum(log.path.as_bytes());
+            self.0
+                .insert(name, log.size.max(self.0.get(name).unwrap_or(0)));
         }
     }
 
@@ -122,14 +131,6 @@ impl Logs {
             .0
             .iter()
             .all(|(name, size)| self.0.get(name).is_some_and(|found| found >= size))
-    }
-
-    fn extend(&mut self, objects: impl IntoIterator<Item = ObjectInfo>) {
-        let logs = objects
-            .into_iter()
-            .filter(|object| object.path.ends_with(LOG_SUFFIX));
-        self.0
-            .extend(logs.map(|log| (checksum(log.path.as_bytes()), log.size)));
     }
 }
 
@@ -242,8 +243,8 @@ impl Outline {
     /// Log objects that it refers to and that are not there as a whole, with the time of their records.
     pub fn missing_logs(&self, logs: &Logs) -> impl Iterator<Item = (&str, (Ts, Ts))> {
         let missing = self.logs.iter().filter(move |log| {
-            let there = logs.0.get(&checksum(log.path.as_bytes()));
-            there.is_none_or(|size| *size < log.size)
+            let there = logs.0.get(checksum(log.path.as_bytes()));
+            there.is_none_or(|size| size < log.size)
         });
         missing.map(|log| {
             let times = (Ts::new(log.min_ts).prev(), Ts::new(log.max_ts));

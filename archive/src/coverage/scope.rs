@@ -1,15 +1,15 @@
 //! What is left to prove of a plan, and which metas may count for it.
 
-use std::collections::HashSet;
-
 use pitr_format::{EncodedRange, Ts};
-use pitr_storage::ObjectInfo;
+use pitr_storage::{ObjectInfo, StorageError};
 
 use super::bounds::begin_of;
+use super::name_map::NameMap;
 use super::outline::{Logs, checksum};
 use super::past_log::PastLog;
 use super::proof::{Coverage, Proof};
 use super::uncaptured::Uncaptured;
+use crate::meta_index::reader::Metas;
 use crate::migrations::Migrations;
 use crate::open::{Archive, ArchiveError};
 
@@ -37,7 +37,7 @@ enum Planned {
         keys: Vec<EncodedRange>,
     },
     /// Those with these checksums of their names, which may not be all.
-    Listed(HashSet<u64>),
+    Listed(NameMap<()>),
 }
 
 impl ProofScope {
@@ -77,13 +77,14 @@ impl ProofScope {
 
     /// For a plan that was made of these metas. Others must not count: the restore will not read them, even if the index has a copy
     /// of them, or if a second listing shows them.
-    pub(crate) fn of_listed<'a>(until: Ts, metas: impl Iterator<Item = &'a ObjectInfo>) -> Self {
-        let names = metas.map(|meta| checksum(meta.path.as_bytes()));
-        ProofScope {
+    pub(crate) fn of_listed(until: Ts, metas: &Metas) -> Result<Self, StorageError> {
+        let mut names = NameMap::default();
+        metas.for_each_listed(|meta| names.insert(checksum(meta.path.as_bytes()), ()))?;
+        Ok(ProofScope {
             until,
             has_no_notes: false,
-            planned: Planned::Listed(names.collect()),
-        }
+            planned: Planned::Listed(names),
+        })
     }
 
     /// Narrows the scope of a proven plan to some ranges, whose reader checks the log files itself.
@@ -99,7 +100,7 @@ impl ProofScope {
     }
 
     pub(super) fn excludes(&self, meta: &ObjectInfo) -> bool {
-        matches!(&self.planned, Planned::Listed(names) if !names.contains(&checksum(meta.path.as_bytes())))
+        matches!(&self.planned, Planned::Listed(names) if names.get(checksum(meta.path.as_bytes())).is_none())
     }
 
     /// Completes the proof of a plan that has proven its metas: their log objects are there, and nothing went past the log. `None`
@@ -117,7 +118,11 @@ impl ProofScope {
         };
         let storage = archive.storage().as_ref();
         let end = archive.info.log_max.unwrap_or_default().max(self.until);
-        if !logs.is_empty() && !Logs::list_since(storage, *after, end).await?.has_all(logs) {
+        if !logs.is_empty()
+            && !Logs::list_since(archive.storage(), *after, end)
+                .await?
+                .has_all(logs)
+        {
             return Ok(None);
         }
         // A compaction may have begun since then.

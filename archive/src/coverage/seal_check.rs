@@ -1,6 +1,6 @@
 //! Compares the metas that a reader got with those that were [sealed](pitr_format::seal).
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
 use pitr_format::object_name::META_DIR;
 use pitr_format::seal::{Loss, SealedMeta, UPLOAD_MS, find_run};
@@ -8,6 +8,7 @@ use pitr_format::{EncodedRange, Ts};
 use pitr_storage::StorageError;
 
 use super::map::Stretch;
+use super::name_map::NameMap;
 use super::outline::Outline;
 use crate::compacted::CompactedLog;
 use crate::damage::Damage;
@@ -17,8 +18,10 @@ use crate::seals::parts::{self, name_hash};
 /// Takes the metas in the order of their flushes.
 pub(super) struct SealCheck {
     archive: Archive,
-    /// Size and checksum of each meta by its name; `None` if it is reported as damaged already.
-    seen: HashMap<u64, Option<(u64, u64)>>,
+    /// Size and checksum of each meta that could be read.
+    seen: NameMap<(u64, u64)>,
+    /// The metas that are reported as damaged already.
+    damaged: HashSet<u64>,
     /// Metas of the time of a loss, which may be those that were missing.
     near_losses: Vec<NearLoss>,
 }
@@ -48,7 +51,8 @@ impl SealCheck {
     pub fn new(archive: &Archive) -> Option<Self> {
         (!archive.catalog().seals.is_empty()).then(|| SealCheck {
             archive: archive.clone(),
-            seen: HashMap::new(),
+            seen: NameMap::default(),
+            damaged: HashSet::new(),
             near_losses: Vec::new(),
         })
     }
@@ -56,7 +60,7 @@ impl SealCheck {
     /// Takes a meta that could be read.
     pub fn add(&mut self, outline: &Outline) {
         let name = name_hash(outline.path());
-        self.seen.insert(name, Some(outline.fingerprint()));
+        self.seen.insert(name, outline.fingerprint());
         let losses = &self.archive.catalog().seals.losses;
         if losses.is_empty() {
             return;
@@ -76,12 +80,12 @@ impl SealCheck {
 
     /// Takes the size and checksum of a meta. That is enough for [`SealCheck::proves`], which accepts no losses.
     pub fn add_fingerprint(&mut self, path: &str, fingerprint: (u64, u64)) {
-        self.seen.insert(name_hash(path), Some(fingerprint));
+        self.seen.insert(name_hash(path), fingerprint);
     }
 
     /// Takes a meta that the caller reports as damaged.
     pub fn add_damaged(&mut self, path: &str) {
-        self.seen.entry(name_hash(path)).or_default();
+        self.damaged.insert(name_hash(path));
     }
 
     /// Whether the metas that were added have every change after `after` and up to `until`.
@@ -114,11 +118,13 @@ impl SealCheck {
         let mut findings = SealFindings::default();
         let mut check = |metas: &[SealedMeta], findings: &mut SealFindings| {
             for meta in metas {
-                if let Some(at) = near_losses.get(&name_hash(&meta.name)) {
+                let name = name_hash(&meta.name);
+                if let Some(at) = near_losses.get(&name) {
                     self.near_losses[*at].listed = meta.listed;
                 }
-                if is_needed(meta.min_ts, meta.max_ts) {
-                    let seen = self.seen.get(&name_hash(&meta.name)).copied();
+                let seen = self.seen.get(name);
+                let is_reported = seen.is_none() && self.damaged.contains(&name);
+                if is_needed(meta.min_ts, meta.max_ts) && !is_reported {
                     findings.compare(meta, seen, (&archive, start, compacted));
                 }
             }
@@ -161,20 +167,19 @@ impl SealFindings {
     fn compare(
         &mut self,
         meta: &SealedMeta,
-        seen: Option<Option<(u64, u64)>>,
+        seen: Option<(u64, u64)>,
         (archive, start, compacted): (&Archive, Ts, &CompactedLog),
     ) {
         let (from, to) = (meta.min_ts.prev(), meta.max_ts);
         let what = match seen {
-            Some(None) => return,
-            Some(Some(found)) if found == (meta.size, meta.checksum) => return,
+            Some(found) if found == (meta.size, meta.checksum) => return,
             // `br log truncate` has taken log files out of it.
-            Some(Some((size, _))) if size < meta.size && from < archive.info.truncate_safepoint => {
+            Some((size, _)) if size < meta.size && from < archive.info.truncate_safepoint => {
                 return;
             }
             _ if compacted.meets(from, to) => return self.unchecked.push((from, to)),
             _ if to <= start => return self.removed_until = self.removed_until.max(to),
-            Some(Some(_)) => "it has changed since it was sealed",
+            Some(_) => "it has changed since it was sealed",
             None => "the object is missing",
         };
         let range = EncodedRange::of_user_keys(std::slice::from_ref(&meta.keys)).pop();

@@ -1,7 +1,5 @@
 //! Finds the [witnesses](Witness) of a history, and looks them up in an archive. The log is proven only if one is missing.
 
-use std::collections::HashSet;
-
 use pitr_format::Ts;
 use pitr_format::catalog::SnapshotEntry;
 use pitr_format::meta_index::position;
@@ -11,7 +9,10 @@ use pitr_storage::StorageError;
 use super::{History, Lineage, Witness, compare, take_overs};
 use crate::coverage::{self, Coverage, MissingMetas, PastLog, ProofScope, Stretch};
 use crate::fetch::{ATTEMPTS, get};
+use crate::open::names::date_of;
 use crate::open::{Archive, ArchiveError, MetaNames};
+use crate::packed_list::PackedList;
+use crate::seals::parts::name_hash;
 use crate::snapshots::folders::list_path;
 
 const MINUTE_MS: u64 = 60 * 1000;
@@ -68,7 +69,7 @@ pub async fn record(
 ) -> Result<History, StorageError> {
     let flushes = match earlier {
         Some(earlier) => {
-            let mut flushes = list(archive, Ts::new(earlier.end), until).await?;
+            let mut flushes = list_witnesses(archive, Ts::new(earlier.end), until).await?;
             let known = earlier.last_change.iter().chain(&earlier.last_flush);
             flushes.extend(known.filter_map(|path| Flush::of(path)));
             flushes.sort_by_key(|flush| flush.date);
@@ -150,18 +151,38 @@ async fn compare_by_first(
         }
     }
     let since = second.info.log_min();
-    let flushes = list(first, second.catalog().truncated_to, until).await?;
-    let own = with_witnesses(own, first, &flushes, until);
+    let (mut paths, mut witnesses) = (PackedList::default(), Vec::new());
+    visit_flushes(first, second.catalog().truncated_to, until, |flush| {
+        paths.push(flush.path.clone())?;
+        add_witness(&mut witnesses, flush);
+        Ok(())
+    })
+    .await?;
+    paths.sort_by_key(|path| date_of(path))?;
+    let own = with_witnesses(own, first, &witnesses, until);
     let mut witness = look_up(&own, Some(first), second).await?;
-    let shared: HashSet<_> = list(second, since, until)
-        .await?
-        .into_iter()
-        .map(|flush| flush.path)
-        .collect();
-    let is_unshared = |flush: &&Flush| {
-        flush.has_records() && flush.times().1 > since && !shared.contains(&flush.path)
-    };
-    if let Some(older) = flushes.iter().rfind(is_unshared) {
+
+    let mut shared = Vec::with_capacity(paths.len());
+    visit_flushes(second, since, until, |flush| {
+        shared.push(name_hash(&flush.path));
+        Ok(())
+    })
+    .await?;
+    shared.sort_unstable();
+    let (mut last_unshared, mut shared_until) = (None, None);
+    for page in paths.pages() {
+        for flush in page?.iter().filter_map(|path| Flush::of(path)) {
+            let is_shared = shared.binary_search(&name_hash(&flush.path)).is_ok();
+            if is_shared && last_unshared.is_none() {
+                shared_until = Some(flush.date);
+            } else if !is_shared && flush.has_records() && flush.times().1 > since {
+                last_unshared = Some(flush);
+            }
+        }
+    }
+    drop((paths, shared));
+
+    if let Some(older) = &last_unshared {
         if witness == Witness::Present || Some(&older.path) != own.last_change.as_ref() {
             if let found @ Witness::Contradicted(_) =
                 look_up_flush(older, Some(first), second).await?
@@ -171,9 +192,7 @@ async fn compare_by_first(
         }
     }
     if let Witness::Contradicted(common) = &mut witness {
-        let before = flushes.iter().take_while(|flush| !is_unshared(flush));
-        let last_shared = before.filter(|flush| shared.contains(&flush.path)).last();
-        *common = last_shared.map_or(*common, |flush| flush.date);
+        *common = shared_until.unwrap_or(*common);
     }
     Ok(compare(&own, &other, witness))
 }
@@ -215,7 +234,7 @@ async fn list_until_found(
     let end = archive.info.log_max.unwrap_or_default().min(until);
     let mut flushes = Vec::new();
     for since in LOOKBACKS_MS.map(|ms| end.earlier(ms)) {
-        flushes = list(archive, since, until).await?;
+        flushes = list_witnesses(archive, since, until).await?;
         if flushes.iter().any(is_wanted) || since <= archive.info.log_min() {
             break;
         }
@@ -223,8 +242,37 @@ async fn list_until_found(
     Ok(flushes)
 }
 
-/// Lists the flushes since a time that concern times up to `until`, oldest first.
-async fn list(archive: &Archive, since: Ts, until: Ts) -> Result<Vec<Flush>, StorageError> {
+/// Adds a flush, and retains only the newest one, preceded by the newest other one that has records.
+fn add_witness(witnesses: &mut Vec<Flush>, flush: Flush) {
+    witnesses.push(flush);
+    witnesses.sort_by_key(|flush| flush.date);
+    let newest = witnesses.pop();
+    let older = witnesses.drain(..).rfind(Flush::has_records);
+    witnesses.extend(older.into_iter().chain(newest));
+}
+
+/// Returns what [`add_witness`] retains of [these flushes](visit_flushes).
+async fn list_witnesses(
+    archive: &Archive,
+    since: Ts,
+    until: Ts,
+) -> Result<Vec<Flush>, StorageError> {
+    let mut witnesses = Vec::new();
+    visit_flushes(archive, since, until, |flush| {
+        add_witness(&mut witnesses, flush);
+        Ok(())
+    })
+    .await?;
+    Ok(witnesses)
+}
+
+/// Visits the flushes since a time that concern times up to `until`, in any order.
+async fn visit_flushes(
+    archive: &Archive,
+    since: Ts,
+    until: Ts,
+    mut visit: impl FnMut(Flush) -> Result<(), StorageError>,
+) -> Result<(), StorageError> {
     let last = Ts::new(
         until
             .get()
@@ -239,11 +287,14 @@ async fn list(archive: &Archive, since: Ts, until: Ts) -> Result<Vec<Flush>, Sto
             (last < Ts::MAX).then(|| format!("{META_DIR}{last}")),
         ),
     ];
-    let mut flushes = Vec::new();
     for (after, before) in ranges {
         let mut names = MetaNames::between(archive.storage(), after, before);
         while let Some(listed) = names.next().await? {
-            flushes.extend(Flush::of(&listed.object.path).filter(|flush| flush.times().0 <= until));
+            if let Some(flush) =
+                Flush::of(&listed.object.path).filter(|flush| flush.times().0 <= until)
+            {
+                visit(flush)?;
+            }
         }
     }
     // Only TiKV writes names that do not begin with their date.
@@ -254,10 +305,11 @@ async fn list(archive: &Archive, since: Ts, until: Ts) -> Result<Vec<Flush>, Sto
             .list(&format!("{META_DIR}{with_record_times}"))
             .await?;
         let undated = listed.iter().filter_map(|object| Flush::of(&object.path));
-        flushes.extend(undated.filter(|flush| since <= flush.date && flush.times().0 <= until));
+        undated
+            .filter(|flush| since <= flush.date && flush.times().0 <= until)
+            .try_for_each(visit)?;
     }
-    flushes.sort_by_key(|flush| flush.date);
-    Ok(flushes)
+    Ok(())
 }
 
 async fn has_last_flush(history: &History, archive: &Archive) -> Result<bool, StorageError> {
@@ -381,7 +433,7 @@ async fn look_up_flush(
         }
         contradicted
     } else if end <= newest {
-        let later = list(&archive, flush.date, Ts::MAX).await?;
+        let later = list_witnesses(&archive, flush.date, Ts::MAX).await?;
         if later.is_empty() {
             Witness::NotReached
         } else {
@@ -452,7 +504,6 @@ async fn is_skipped(
     proof: &Coverage,
     archive: &Archive,
 ) -> Result<bool, StorageError> {
-    let later = list(archive, flush.times().0, Ts::MAX).await?;
     let damaged = proof.damage_times.iter().map(|(_, up_to)| *up_to);
     let losses: Vec<_> = damaged
         .chain(proof.missing.iter().map(|metas| metas.flush_ts))
@@ -472,8 +523,15 @@ async fn is_skipped(
     if proof.holes.iter().any(is_before_loss) {
         return Ok(false);
     }
+    let (mut has_later, mut is_explained) = (false, false);
+    visit_flushes(archive, flush.times().0, Ts::MAX, |other| {
+        has_later |= other.date >= flush.date;
+        is_explained |= needs_lost_values(&other);
+        Ok(())
+    })
+    .await?;
     // A damaged checkpoint leaves a hole too, but no flush follows that hole.
-    Ok(later.iter().any(|other| other.date >= flush.date) && !later.iter().any(needs_lost_values))
+    Ok(has_later && !is_explained)
 }
 
 /// Log files have random names, so an archive that has one of a flush has only lost the meta.

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use futures::{Stream, StreamExt, TryStreamExt};
 use pitr_budget::Reservation;
 use pitr_format::meta_index::{IndexedMeta, PartReader, position};
-use pitr_format::object_name::{Generation, META_DIR, META_SUFFIX, MOVED_OUT_DIR, MetaName};
+use pitr_format::object_name::{Generation, META_DIR, MOVED_OUT_DIR, MetaName};
 use pitr_format::{Ts, meta};
 use pitr_storage::{ObjectInfo, ObjectVersion, StorageError};
 
@@ -15,7 +15,8 @@ use super::key_reader::Section;
 use super::parts::{Chosen, Part, choose, list};
 use crate::fetch::{ATTEMPTS, get};
 use crate::open::Archive;
-use crate::open::names::{Names, undated_metas};
+use crate::open::names::{Names, date_of, undated_metas};
+use crate::packed_list::PackedList;
 
 /// A plan first reads the metas from this long before its window, because transactions that commit in it may have written their values
 /// earlier. After a longer transaction, it reads them again.
@@ -24,8 +25,11 @@ pub(crate) const LOOK_BACK_MS: u64 = 60 * 60 * 1000;
 const LISTED_MS: u64 = 60 * 60 * 1000;
 /// Where the index has fewer metas, all names are listed: it takes only a few requests more.
 const WORTH_TRUST: u64 = 10_000;
-/// Where more metas are newer than the index, it is still being written. Whoever lists reads more of them at a time.
-const MOST_NEWER: usize = 2000;
+/// If more metas are newer than the index, and more than a tenth of those in it, it is still being written. A reader that lists reads
+/// more of them at a time.
+const MOST_NEWER: u64 = 2000;
+/// The memory that a proof needs to cache one meta. A listing that is too long for that drops the versions, which do not compress.
+const CACHED_META_BYTES: u64 = 2048;
 /// Copies that are handed out before others get a turn: there is nothing to wait for between them.
 const TURN: u32 = 256;
 /// A part is read for as many metas, or more. Fewer are read from their own objects.
@@ -46,6 +50,9 @@ pub(crate) struct Metas {
     archive: Archive,
     /// Listed names, in order.
     listed: VecDeque<ObjectVersion>,
+    /// The path, size and version of the listed metas that follow these. Empty if any names are `trusted`.
+    later: PackedList<(String, u64, Option<String>)>,
+    lacks_versions: bool,
     /// These names were not listed: the index says which there are.
     trusted: Range<String>,
     moved_out: BTreeSet<String>,
@@ -66,23 +73,26 @@ struct OpenPart {
 impl Metas {
     /// All metas there are, listed.
     pub async fn listing(archive: &Archive) -> Result<Metas, StorageError> {
-        let mut listed = archive.storage().list_versions(META_DIR).await?;
-        listed.retain(|listed| listed.object.path.ends_with(META_SUFFIX));
+        let max_versions = archive.env().budget.limit() / CACHED_META_BYTES;
+        let (mut names, mut listed) = (Names::all(archive.storage()), PackedList::default());
+        let (mut has_old_names, mut lacks_versions) = (false, false);
+        while let Some(ObjectVersion { object, version }) = names.next().await? {
+            has_old_names |=
+                MetaName::parse(&object.path).is_ok_and(|name| name.generation < Generation::G2);
+            lacks_versions = listed.len() as u64 >= max_versions;
+            listed.push((
+                object.path,
+                object.size,
+                version.filter(|_| !lacks_versions),
+            ))?;
+        }
         let mut metas = Metas::open(archive).await;
         // Names of before 2025 do not sort among the others.
-        let is_old = |listed: &ObjectVersion| {
-            let name = MetaName::parse(&listed.object.path);
-            name.is_ok_and(|name| name.generation < Generation::G2)
-        };
-        if metas.parts.is_empty() || listed.iter().any(is_old) {
+        if metas.parts.is_empty() || has_old_names {
             metas.parts.clear();
-            listed.sort_by_cached_key(|listed| {
-                let path = &listed.object.path;
-                let name = MetaName::parse(path).ok();
-                (name.and_then(|name| name.date()), path.clone())
-            });
+            listed.sort_by_key(|(path, ..)| date_of(path))?;
         }
-        metas.listed = listed.into();
+        (metas.later, metas.lacks_versions) = (listed, lacks_versions);
         Ok(metas)
     }
 
@@ -119,10 +129,13 @@ impl Metas {
         }
         if !metas.trust(first, is_sealed).await? {
             let names = Names::between(archive.storage(), position(first), None);
-            let Some(listed) = names.collect_provable(is_sealed.then_some(first)).await? else {
+            metas.lacks_versions = true;
+            let listing = names.visit_provable(is_sealed.then_some(first), |meta| {
+                metas.later.push((meta.object.path, meta.object.size, None))
+            });
+            if !listing.await? {
                 return Ok(None);
-            };
-            metas.listed = listed.into();
+            }
         }
         if is_sealed {
             metas.add_listed(undated_metas(archive.storage(), first).await?);
@@ -178,7 +191,7 @@ impl Metas {
         }
         let newer = position(end);
         let newer = listed.iter().filter(|listed| listed.object.path >= newer);
-        if newer.count() > MOST_NEWER {
+        if newer.count() as u64 > MOST_NEWER.max(self.indexed() / 10) {
             return Ok(false);
         }
         self.listed = listed.into();
@@ -247,6 +260,8 @@ impl Metas {
         let mut metas = Metas {
             archive: self.archive.clone(),
             listed: listed.into(),
+            later: PackedList::default(),
+            lacks_versions: false,
             trusted: Range::default(),
             moved_out: self.moved_out.clone(),
             parts: self
@@ -264,14 +279,29 @@ impl Metas {
         Ok(Some(metas))
     }
 
-    /// The names that were listed.
-    pub fn listed(&self) -> impl Iterator<Item = &ObjectInfo> {
-        self.listed.iter().map(|listed| &listed.object)
+    /// Visits the names that were listed.
+    pub fn for_each_listed(&self, mut visit: impl FnMut(&ObjectInfo)) -> Result<(), StorageError> {
+        self.listed.iter().for_each(|listed| visit(&listed.object));
+        self.later
+            .for_each(|(path, size, _)| visit(&ObjectInfo { path, size }))
     }
 
     /// Leaves out some of the names that were listed.
-    pub fn leave_out(&mut self, is_unwanted: impl Fn(&ObjectInfo) -> bool) {
+    pub fn leave_out(
+        &mut self,
+        is_unwanted: impl Fn(&ObjectInfo) -> bool,
+    ) -> Result<(), StorageError> {
         self.listed.retain(|listed| !is_unwanted(&listed.object));
+        self.later = std::mem::take(&mut self.later).filter_map(|(path, size, version)| {
+            let object = ObjectInfo { path, size };
+            (!is_unwanted(&object)).then_some((object.path, size, version))
+        })?;
+        Ok(())
+    }
+
+    /// Whether all metas come with the versions by which a cache recognizes them.
+    pub fn has_versions(&self) -> bool {
+        !self.lacks_versions && !self.is_trusting()
     }
 
     /// Whether some names were taken from the index.
@@ -305,6 +335,8 @@ impl Metas {
         Metas {
             archive: archive.clone(),
             listed: VecDeque::new(),
+            later: PackedList::default(),
+            lacks_versions: false,
             trusted: String::new()..String::new(),
             moved_out,
             parts: parts.into(),
@@ -323,6 +355,13 @@ impl Metas {
 
     async fn next(&mut self) -> Result<Option<FoundMeta>, StorageError> {
         loop {
+            // One iteration looks no further ahead.
+            if self.listed.len() < WORTH_A_PART {
+                for (path, size, version) in self.later.pop_page()? {
+                    let object = ObjectInfo { path, size };
+                    self.listed.push_back(ObjectVersion { object, version });
+                }
+            }
             let Some(open) = &mut self.open else {
                 let Some(next) = self.parts.front() else {
                     return Ok(self.listed.pop_front().map(original));

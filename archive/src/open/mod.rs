@@ -29,8 +29,8 @@ pub(crate) use metas::{read_bytes, read_one};
 pub use names::{Names as MetaNames, flushed_since, undated_metas};
 #[doc(hidden)]
 pub use suspect::{is_flipped, is_impossible_checkpoint};
+pub(crate) use walk::Original;
 pub use walk::{MetaWalk, meta_paths};
-pub(crate) use walk::{Original, list};
 
 /// Up to where an archive was truncated, by us or by BR; zero if it never was.
 pub async fn truncated_to(storage: &dyn Storage, clock: &dyn Clock) -> Result<Ts, ArchiveError> {

@@ -5,13 +5,13 @@ use std::collections::VecDeque;
 use pitr_format::Ts;
 use pitr_format::chain::ChainLink;
 use pitr_format::meta_index::position;
-use pitr_format::object_name::{META_DIR, META_SUFFIX, MetaName, UNDATED_PREFIXES};
-use pitr_storage::{ObjectVersion, SharedStorage, StorageError};
+use pitr_format::object_name::{LOG_SUFFIX, META_DIR, META_SUFFIX, MetaName, UNDATED_PREFIXES};
+use pitr_storage::{ObjectInfo, ObjectVersion, SharedStorage, StorageError};
 
 /// Names that are asked for at first: as many as a page of a cloud has.
 const FIRST_PAGE: usize = 1000;
-/// Most that are asked for later. A directory looks at all of its files for each page.
-const LARGEST_PAGE: usize = 64_000;
+/// The most that are requested later: about 5 MB.
+const LARGEST_PAGE: usize = 16_000;
 
 /// The [undated](UNDATED_PREFIXES) metas that may be from `since` or later, by name. No listing that starts at a time includes them.
 pub async fn undated_metas(
@@ -34,30 +34,57 @@ pub async fn flushed_since(
     storage: &SharedStorage,
     since: Ts,
 ) -> Result<Vec<String>, StorageError> {
+    let (undated, mut paths) = tokio::try_join!(
+        undated_metas(storage, since),
+        dated_since(storage, since, |_| true)
+    )?;
+    paths.extend(undated.into_iter().map(|listed| listed.object.path));
+    sort_by_date(&mut paths);
+    Ok(paths)
+}
+
+/// The wanted paths among those that begin with this time or a later one.
+pub(crate) async fn dated_since(
+    storage: &SharedStorage,
+    since: Ts,
+    mut is_wanted: impl FnMut(&MetaName) -> bool,
+) -> Result<Vec<String>, StorageError> {
     // Names begin with the ts in hex, which has a leading zero; those of TiKV 8.5.2 and older with the decimal one, which has none.
     let decimal = format!("{META_DIR}1");
-    let (undated, newer, older) = tokio::try_join!(
-        undated_metas(storage, since),
-        Names::between(storage, position(since), Some(decimal.clone())).collect(),
-        Names::between(storage, decimal.max(format!("{META_DIR}{since}")), None).collect(),
-    )?;
-    let paths = newer
-        .into_iter()
-        .chain(older)
-        .chain(undated)
-        .map(|listed| listed.object.path);
-    let mut named: Vec<_> = paths
-        .filter_map(|path| Some((MetaName::parse(&path).ok()?.date(), path)))
-        .collect();
-    named.retain(|(date, _)| date.is_none_or(|date| date >= since));
-    named.sort();
-    named.dedup();
-    Ok(named.into_iter().map(|(_, path)| path).collect())
+    let first_decimal = decimal.clone().max(format!("{META_DIR}{since}"));
+    let mut names = Names::between(storage, position(since).min(first_decimal.clone()), None);
+    let mut paths = Vec::new();
+    while let Some(listed) = names.next().await? {
+        let path = listed.object.path;
+        if path >= decimal && names.after < first_decimal {
+            names.after.clone_from(&first_decimal);
+        }
+        if MetaName::parse(&path)
+            .is_ok_and(|name| name.date().is_none_or(|date| date >= since) && is_wanted(&name))
+        {
+            paths.push(path);
+        }
+    }
+    Ok(paths)
+}
+
+/// Sorts the paths of metas by their dates, and removes duplicates.
+pub(crate) fn sort_by_date(paths: &mut Vec<String>) {
+    paths.sort();
+    paths.dedup();
+    paths.sort_by_cached_key(|path| date_of(path));
+}
+
+/// See [`MetaName::date`].
+pub(crate) fn date_of(path: &str) -> Option<Ts> {
+    MetaName::parse(path).ok()?.date()
 }
 
 /// See the module.
 pub struct Names<'a> {
     storage: &'a SharedStorage,
+    prefix: &'a str,
+    suffix: &'static str,
     /// Everything up to here was returned, or is in `page`.
     after: String,
     until: Option<String>,
@@ -71,11 +98,31 @@ impl<'a> Names<'a> {
     pub fn between(storage: &'a SharedStorage, after: String, until: Option<String>) -> Self {
         Names {
             storage,
+            prefix: META_DIR,
+            suffix: META_SUFFIX,
             after,
             until,
             most: FIRST_PAGE,
             page: VecDeque::new(),
             is_last: false,
+        }
+    }
+
+    /// The names of all metas.
+    pub fn all(storage: &'a SharedStorage) -> Self {
+        Names {
+            most: LARGEST_PAGE,
+            ..Names::between(storage, META_DIR.to_owned(), None)
+        }
+    }
+
+    /// The names of the log files with a prefix, behind `after`.
+    pub(crate) fn of_logs(storage: &'a SharedStorage, prefix: &'a str, after: &str) -> Self {
+        Names {
+            prefix,
+            suffix: LOG_SUFFIX,
+            after: after.max(prefix).to_owned(),
+            ..Names::all(storage)
         }
     }
 
@@ -92,7 +139,7 @@ impl<'a> Names<'a> {
         while self.page.is_empty() && !self.is_last {
             let listed = self
                 .storage
-                .list_after(META_DIR, &self.after, self.most)
+                .list_after(self.prefix, &self.after, self.most)
                 .await?;
             self.is_last = listed.len() < self.most;
             self.most = LARGEST_PAGE.min(self.most * 2);
@@ -105,7 +152,7 @@ impl<'a> Names<'a> {
                     self.is_last = true;
                     break;
                 }
-                if path.ends_with(META_SUFFIX) {
+                if path.ends_with(self.suffix) {
                     self.page.push_back(listed);
                 }
             }
@@ -128,17 +175,44 @@ impl<'a> Names<'a> {
         Ok(names)
     }
 
+    /// The paths of the wanted ones that are left.
+    pub(crate) async fn paths_where(
+        mut self,
+        is_wanted: impl Fn(&ObjectInfo) -> bool,
+    ) -> Result<Vec<String>, StorageError> {
+        let mut paths = Vec::new();
+        while let Some(listed) = self.next().await? {
+            if is_wanted(&listed.object) {
+                paths.push(listed.object.path);
+            }
+        }
+        Ok(paths)
+    }
+
     /// All that are left. `None` as soon as one shows that its writer keeps no chain, unless the log [is sealed](crate::seals) since a
     /// time; then those without a chain are left out that were flushed before.
     pub async fn collect_provable(
-        mut self,
+        self,
         sealed_since: Option<Ts>,
     ) -> Result<Option<Vec<ObjectVersion>>, StorageError> {
         let mut names = Vec::new();
+        let visited = self.visit_provable(sealed_since, |name| {
+            names.push(name);
+            Ok(())
+        });
+        Ok(visited.await?.then_some(names))
+    }
+
+    /// Like [`Names::collect_provable`], one name at a time. Returns false instead of `None`.
+    pub(crate) async fn visit_provable(
+        mut self,
+        sealed_since: Option<Ts>,
+        mut visit: impl FnMut(ObjectVersion) -> Result<(), StorageError>,
+    ) -> Result<bool, StorageError> {
         while let Some(name) = self.next().await? {
             if ChainLink::of(&name.object.path).is_none() {
                 let Some(since) = sealed_since else {
-                    return Ok(None);
+                    return Ok(false);
                 };
                 // Names of TiKV 8.5.2 and older sort behind all others, by their decimal time. The next page skips the old ones.
                 if MetaName::parse(&name.object.path).is_ok_and(|name| name.flush_ts < since) {
@@ -148,8 +222,8 @@ impl<'a> Names<'a> {
                     continue;
                 }
             }
-            names.push(name);
+            visit(name)?;
         }
-        Ok(Some(names))
+        Ok(true)
     }
 }

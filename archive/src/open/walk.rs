@@ -7,10 +7,10 @@ use std::sync::Arc;
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt};
 use pitr_env::Clock;
-use pitr_format::object_name::{META_DIR, META_SUFFIX};
-use pitr_storage::{ObjectInfo, SharedStorage, StorageError};
+use pitr_storage::{SharedStorage, StorageError};
 
 use super::metas::{MetaObject, read_bytes};
+use super::names::Names;
 
 /// Metas that are read ahead of the one that is looked at.
 const AHEAD: usize = 4;
@@ -70,21 +70,14 @@ impl MetaWalk {
 
 /// Names of all metas, sorted.
 pub async fn meta_paths(storage: &SharedStorage) -> Result<Vec<String>, StorageError> {
-    let listed = list(storage).await?;
-    Ok(listed.into_iter().map(|object| object.path).collect())
-}
-
-/// All metas, by name.
-pub(crate) async fn list(storage: &SharedStorage) -> Result<Vec<ObjectInfo>, StorageError> {
-    let mut listed = storage.list(META_DIR).await?;
-    listed.retain(|object| object.path.ends_with(META_SUFFIX));
-    Ok(listed)
+    Names::all(storage).paths_where(|_| true).await
 }
 
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
     use pitr_env::SystemClock;
+    use pitr_format::object_name::META_DIR;
 
     use super::*;
 

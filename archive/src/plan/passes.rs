@@ -32,6 +32,8 @@ use crate::sorted::parts::Candidates;
 const METAS_AT_ONCE: usize = 32;
 /// Passes over the recent metas at most: the first, one that begins earlier, and one without the sorted parts that do not fit.
 pub(super) const MAX_PASSES: usize = 3;
+/// Longer than the default flush interval, because a proof needs a meta of each store from before its window.
+const SHORT_LOOK_BACK_MS: u64 = 5 * 60 * 1000;
 
 /// Makes one plan.
 pub(super) struct Planner<'a> {
@@ -58,7 +60,8 @@ impl Planner<'_> {
         // The index still has what a compaction removed, and the chain has holes there.
         if self.migrations.compactions.is_empty() {
             let first = self.first_guess(&sorted);
-            for first in [Some(first), None] {
+            let short = self.short_guess(&sorted).filter(|short| *short > first);
+            for first in short.map(Some).into_iter().chain([Some(first), None]) {
                 if let Some((choice, scope)) = self.choose_proven(first, &mut sorted).await? {
                     return Ok((choice.finish()?, scope));
                 }
@@ -67,7 +70,7 @@ impl Planner<'_> {
         let mut choice = self.new_choice()?;
         let removed = self.choose_tables(&mut choice).await?;
         let metas = Metas::listing(self.archive).await?;
-        let scope = ProofScope::of_listed(self.window.restored, metas.listed());
+        let scope = ProofScope::of_listed(self.window.restored, &metas)?;
         let plan = self.choose_listed(choice, metas, sorted, &removed).await?;
         Ok((plan, scope))
     }
@@ -80,6 +83,13 @@ impl Planner<'_> {
             .earlier(LOOK_BACK_MS)
             .max(middle)
             .min(sorted.first_flush().unwrap_or(Ts::MAX))
+    }
+
+    /// Where an even cheaper pass begins. A copy proves each of its steps with a plan, and without an index each meta takes a request.
+    fn short_guess(&self, sorted: &Candidates) -> Option<Ts> {
+        let is_short = self.window.restored.earlier(LOOK_BACK_MS) < self.start;
+        (is_short && self.archive.catalog().copy.is_some() && sorted.first_flush().is_none())
+            .then(|| self.start.earlier(SHORT_LOOK_BACK_MS))
     }
 
     pub(super) fn new_choice(&self) -> Result<Choice, PlanError> {
@@ -226,11 +236,11 @@ impl Planner<'_> {
         removed: &Sources,
     ) -> Result<Plan, PlanError> {
         sorted.rewind();
-        for meta in metas.listed() {
+        metas.for_each_listed(|meta| {
             sorted.add(meta);
-        }
+        })?;
         let sorted = sorted.choose();
-        metas.leave_out(|meta| sorted.has(meta));
+        metas.leave_out(|meta| sorted.has(meta))?;
         for slices in &sorted.slices {
             choice.add(slices)?;
         }

@@ -14,6 +14,7 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
 use pitr_format::Ts;
+use pitr_format::catalog::Catalog;
 use pitr_format::chain::ChainLink;
 use pitr_format::finding::{Finding, FindingKind};
 use pitr_format::key::{decode_prefix, prefix_end};
@@ -24,11 +25,11 @@ use pitr_proto::backup::DataFileInfo;
 use pitr_storage::{SharedStorage, StorageError};
 
 use self::parts::{PartCache, name_hash};
-use self::recount::{Flushed, Recounts};
+use self::recount::{Flushed, Recounts, has_restarted};
 use self::tally::{Comparison, compare};
 use crate::catalog;
 use crate::env::Env;
-use crate::open::names::flushed_since;
+use crate::open::names::{dated_since, sort_by_date, undated_metas};
 use crate::open::{Archive, ArchiveError, ArchiveInfo, MetaObject, read_bytes};
 
 /// Metas that the catalog holds before they are moved into a part.
@@ -46,6 +47,8 @@ pub struct Sealer {
     storage: SharedStorage,
     env: Env,
     cache: PartCache,
+    /// The catalog after the last seal. It saves a read, because the update checks whether it is still current.
+    last_catalog: Option<Catalog>,
     recounts: Recounts,
     /// The newest record of each meta whose name has no date, by [`name_hash`]. Every listing includes these metas, however old they are.
     dates: HashMap<u64, Ts>,
@@ -60,6 +63,7 @@ impl Sealer {
             storage,
             env,
             cache: PartCache::default(),
+            last_catalog: None,
             recounts: Recounts::default(),
             dates: HashMap::new(),
             recent_metas: RECENT_METAS,
@@ -84,16 +88,27 @@ impl Sealer {
     ) -> Result<Option<Vec<Loss>>, ArchiveError> {
         let (storage, clock) = (self.storage.clone(), self.env.clock.clone());
         for _ in 0..CONTENDED_ROUNDS {
-            let current = catalog::read(storage.as_ref(), clock.as_ref())
-                .await?
-                .catalog;
+            let cached = self
+                .last_catalog
+                .take()
+                .filter(|last| last.seals.until < round.candidate);
+            let is_routine = cached.is_some();
+            let current = match cached {
+                Some(cached) => cached,
+                None => {
+                    catalog::read(storage.as_ref(), clock.as_ref())
+                        .await?
+                        .catalog
+                }
+            };
             let before = current.seals.clone();
             // The counters are older than that seal.
             if before.registration == round.registration && before.until >= round.candidate {
                 return Ok(Some(Vec::new()));
             }
-            let (mut next, comparison, flushed) =
-                self.next_seal(&before, current.findings(), round).await?;
+            let (mut next, comparison, flushed) = self
+                .next_seal(&before, current.findings(), round, is_routine)
+                .await?;
             if can_recount && comparison.needs_recount && self.recounts.request(round, &flushed) {
                 return Ok(None);
             }
@@ -102,11 +117,13 @@ impl Sealer {
                 parts::store_recent(&storage, clock.as_ref(), &mut next, round.now).await?;
             }
             let stored = catalog::update(storage.as_ref(), clock.as_ref(), |catalog| {
-                if catalog.seals == before {
+                if catalog.seals == before && catalog.findings() == current.findings() {
                     catalog.seals = next.clone();
                 }
-            });
-            if stored.await?.seals == next {
+            })
+            .await?;
+            if stored.seals == next {
+                self.last_catalog = Some(stored);
                 if has_new_part {
                     parts::remove_replaced(&storage, &next, round.now).await;
                 }
@@ -122,6 +139,7 @@ impl Sealer {
         before: &Seals,
         findings: &[Finding],
         round: &Round,
+        is_routine: bool,
     ) -> Result<(Seals, Comparison, Flushed), ArchiveError> {
         let mut continued = tally::continue_for(before, round);
         exclude_lost_history(&mut continued, findings);
@@ -132,7 +150,9 @@ impl Sealer {
         let mut is_truncated = None;
         loop {
             let mut next = continued.clone();
-            let (metas, flushed) = self.read_new(&next, since, round.now).await?;
+            let (metas, flushed) = self
+                .read_new(&next, since, round, is_routine && is_truncated.is_none())
+                .await?;
             next.recent.extend(metas);
             let comparison = compare(
                 &mut next,
@@ -151,19 +171,27 @@ impl Sealer {
         }
     }
 
-    /// The metas since a time that are not sealed yet, and their log files by store.
+    /// The metas since a time that are not sealed yet, and their log files by store. `is_routine`: this sealer has written the last
+    /// seal, and nothing seems to be missing.
     async fn read_new(
         &mut self,
         seals: &Seals,
         since: Ts,
-        now: Ts,
+        round: &Round,
+        is_routine: bool,
     ) -> Result<(Vec<SealedMeta>, Flushed), StorageError> {
         let (storage, clock) = (&self.storage, self.env.clock.as_ref());
         let mut known: HashSet<_> = self.cache.names_since(storage, clock, seals, since).await?;
         known.extend(seals.recent.iter().map(|meta| name_hash(&meta.name)));
-        let mut paths = flushed_since(storage, since).await?;
-        let listed: HashSet<_> = paths.iter().map(|path| name_hash(path)).collect();
-        self.dates.retain(|name, _| listed.contains(name));
+        let mut paths = dated_since(storage, since, |_| true).await?;
+        paths.retain(|path| !known.contains(&name_hash(path)));
+        if !is_routine || may_have_undated(seals, round, &paths) {
+            let undated = undated_metas(storage, since).await?;
+            paths.extend(undated.into_iter().map(|listed| listed.object.path));
+            let listed: HashSet<_> = paths.iter().map(|path| name_hash(path)).collect();
+            self.dates.retain(|name, _| listed.contains(name));
+        }
+        sort_by_date(&mut paths);
         known.extend(
             self.dates
                 .iter()
@@ -174,7 +202,11 @@ impl Sealer {
         let mut reads = futures::stream::iter(paths)
             .map(|path| async move {
                 let bytes = read_bytes(storage.as_ref(), clock, &path).await?;
-                Ok::<_, StorageError>(bytes.ok().and_then(|bytes| describe(path, bytes, now)))
+                Ok::<_, StorageError>(
+                    bytes
+                        .ok()
+                        .and_then(|bytes| describe(path, bytes, round.now)),
+                )
             })
             .buffered(METAS_READ_AT_ONCE);
         let (mut metas, mut flushed) = (Vec::new(), BTreeMap::<_, Vec<_>>::new());
@@ -215,6 +247,23 @@ fn exclude_lost_history(seals: &mut Seals, findings: &[Finding]) {
             seals.add_uncounted(from, finding.to, finding.detail.clone());
         }
     }
+}
+
+/// Whether a store may have counted a flush with an undated name, which takes two more listings to find. The versions of TiKV that put
+/// the store into a name always date it. `unsealed` are the new dated metas.
+fn may_have_undated(seals: &Seals, round: &Round, unsealed: &[String]) -> bool {
+    let dating_stores: HashSet<_> = unsealed
+        .iter()
+        .filter(|path| needs_seal(path))
+        .filter_map(|path| MetaName::parse(path).ok()?.store_id)
+        .collect();
+    round.stores.iter().any(|reading| {
+        let tally = seals.stores.iter().find(|it| it.store == reading.store);
+        let counters = tally.and_then(|tally| tally.counters).zip(reading.counters);
+        counters.is_none_or(|(before, now)| {
+            has_restarted(before, now) || (before != now && !dating_stores.contains(&reading.store))
+        })
+    })
 }
 
 /// A sidecar's meta has its chain, and an empty one has no log file that a store could count.

@@ -1,4 +1,4 @@
-//! The objects with older sealed metas. Small ones are merged, so that years of flushes take a few dozen.
+//! The objects with older sealed metas. Small ones are merged, so that a million metas take about fifty.
 
 use std::collections::{BTreeMap, HashSet};
 
@@ -91,6 +91,10 @@ pub(super) async fn store_recent(
 
 /// Where the parts begin that are merged with so many `new` metas.
 fn first_to_merge(parts: &[SealPart], new: usize) -> Option<usize> {
+    // Four parts of this size may be too many for one, and each part takes room in a catalog that every round writes.
+    if new > MAX_METAS / (2 * FAN_IN) {
+        return (parts.last()?.metas + new <= MAX_METAS).then(|| parts.len() - 1);
+    }
     let first = parts.len().checked_sub(FAN_IN - 1)?;
     let sizes = || parts[first..].iter().map(|part| part.metas);
     let is_similar = sizes().all(|size| size < 2 * new);
@@ -116,4 +120,34 @@ pub(super) async fn remove_replaced(storage: &SharedStorage, seals: &Seals, now:
 /// What stands for the path of a meta in large sets.
 pub(crate) fn name_hash(path: &str) -> u64 {
     seal::checksum(path.strip_prefix(META_DIR).unwrap_or(path).as_bytes())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_catalog_names_few_parts_for_the_largest_log() {
+        const METAS: usize = 1_500_000;
+        let (empty, _) = SealPart::encode(Ts::ZERO, &[]).unwrap();
+        for batches in [&[32][..], &[33], &[43], &[100], &[33, 64, 35, 900, 32]] {
+            let (mut parts, mut sealed, mut written) = (Vec::<SealPart>::new(), 0, 0);
+            for mut metas in batches.iter().copied().cycle() {
+                sealed += metas;
+                while let Some(first) = first_to_merge(&parts, metas) {
+                    metas += parts.drain(first..).map(|part| part.metas).sum::<usize>();
+                }
+                written += metas;
+                parts.push(SealPart {
+                    metas,
+                    ..empty.clone()
+                });
+                assert!(parts.len() < 100 && metas <= MAX_METAS, "{batches:?}");
+                if sealed >= METAS {
+                    break;
+                }
+            }
+            assert!(written < 10 * METAS, "{batches:?}: {written}");
+        }
+    }
 }

@@ -14,7 +14,7 @@ use pitr_storage::{ObjectInfo, SharedStorage, Storage, StorageError, if_exists};
 
 use crate::damage::Damage;
 use crate::fetch::FetchError;
-use crate::open;
+use crate::open::MetaNames;
 use crate::slices::Slice;
 use crate::truncation::delete;
 
@@ -380,8 +380,9 @@ pub async fn remove_useless(storage: &SharedStorage) -> Result<u64, StorageError
         return Ok(0);
     }
     let mut candidates = Candidates::read(storage.as_ref(), all).await;
-    for meta in open::list(storage).await? {
-        candidates.add(&meta);
+    let mut names = MetaNames::all(storage);
+    while let Some(meta) = names.next().await? {
+        candidates.add(&meta.object);
     }
     let chosen = candidates.chosen();
     let mut removed = 0;

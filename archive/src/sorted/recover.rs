@@ -12,7 +12,7 @@ use super::records::{for_each, is_read};
 use crate::damage::Damage;
 use crate::env::Env;
 use crate::fetch::{ATTEMPTS, FetchError, fetch};
-use crate::open::{list, read_one};
+use crate::open::{MetaNames, read_one};
 use crate::slices::{ReadLimits, Slice, coalesce};
 
 /// Whether the object is a sorted part, so that [`recover`] has what is missing of it.
@@ -38,13 +38,12 @@ pub async fn recover(
         slices = slices.len(),
         "a sorted part is damaged, and the log is read instead"
     );
-    let mut metas = list(storage).await?;
-    metas.retain(|meta| {
+    let paths = MetaNames::all(storage).paths_where(|meta| {
         flush_of(&meta.path).is_some_and(|(store_id, flush_ts)| part.has_flush(store_id, flush_ts))
     });
     let mut found = vec![BTreeSet::new(); slices.len()];
-    for meta in metas {
-        let meta = read_one(storage.as_ref(), env.clock.as_ref(), meta.path).await?;
+    for path in paths.await? {
+        let meta = read_one(storage.as_ref(), env.clock.as_ref(), path).await?;
         let mut sources = meta.content?.slices;
         sources
             .retain(|source| is_read(source) && slices.iter().any(|slice| overlap(slice, source)));

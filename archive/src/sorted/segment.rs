@@ -13,7 +13,8 @@ use super::parts::{Candidates, flush_of, sorted_until};
 use super::records::is_read;
 use super::request::{SortError, SortRequest};
 use crate::open::names::Names;
-use crate::open::{Archive, list, read_one};
+use crate::open::{Archive, read_one};
+use crate::packed_list::PackedList;
 use crate::slices::Slice;
 
 /// What the metadata of a slice takes in memory, about.
@@ -23,13 +24,18 @@ const SLICE_MEMORY: u64 = 512;
 async fn all_unsorted(
     storage: &SharedStorage,
 ) -> Result<(Vec<ObjectInfo>, Vec<SortedPartName>), StorageError> {
-    let mut metas = list(storage).await?;
-    let mut sorted = Candidates::find(storage, |_| true, |_| true).await;
-    metas.iter().for_each(|meta| {
-        sorted.add(meta);
-    });
-    let sorted = sorted.choose();
-    metas.retain(|meta| !sorted.has(meta));
+    let (mut names, mut listed) = (Names::all(storage), PackedList::default());
+    while let Some(meta) = names.next().await? {
+        listed.push((meta.object.path, meta.object.size))?;
+    }
+    let mut candidates = Candidates::find(storage, |_| true, |_| true).await;
+    listed.for_each(|(path, size)| {
+        candidates.add(&ObjectInfo { path, size });
+    })?;
+    let (sorted, mut metas) = (candidates.choose(), Vec::new());
+    listed.for_each(|(path, size)| {
+        metas.extend(Some(ObjectInfo { path, size }).filter(|meta| !sorted.has(meta)));
+    })?;
     Ok((metas, sorted.names))
 }
 
@@ -45,11 +51,12 @@ async fn newest_unsorted(
         None => sorted.values().copied().min(),
     };
     let begin = position(oldest.unwrap_or_default().next());
-    let listed = Names::between(storage, begin, None).collect().await?;
-    let mut metas: Vec<_> = listed.into_iter().map(|listed| listed.object).collect();
-    metas.retain(|meta| {
-        flush_of(&meta.path).is_some_and(|(store, flush_ts)| until(&store) < flush_ts)
-    });
+    let (mut names, mut metas) = (Names::between(storage, begin, None), Vec::new());
+    while let Some(meta) = names.next().await? {
+        if flush_of(&meta.object.path).is_some_and(|(store, flush_ts)| until(&store) < flush_ts) {
+            metas.push(meta.object);
+        }
+    }
     Ok(metas)
 }
 

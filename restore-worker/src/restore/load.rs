@@ -35,6 +35,12 @@ use crate::plan::{Plan, Read, ReadLimits, Slice, coalesce};
 const FEW_FILE_GROUPS: usize = 16;
 /// Below this average size of a group, the target would spend more time on each file than on its bytes.
 const MIN_FETCHED_BYTES: u64 = 256 << 10;
+/// The time of a smaller request is mostly latency, so several of them count as one.
+const FULL_REQUEST_BYTES: u64 = 1 << 20;
+/// The most small requests that count as one.
+const MAX_SMALL_REQUESTS: u64 = 8;
+/// Limits the connections that all partitions together use for the log.
+const MAX_LOG_REQUESTS: u32 = 1024;
 
 /// What a restore reads.
 #[derive(Clone, Copy)]
@@ -409,9 +415,10 @@ impl<'a> Loader<'a> {
                 .into_iter()
                 .partition(|slice| is_table(&slice.object));
             let reads = coalesce(slices, &ReadLimits::default())?;
+            let concurrency = concurrency(self.options.fetches, &reads);
             let mut reads = futures::stream::iter(reads)
                 .map(|read| self.fetch(read))
-                .buffer_unordered(self.options.fetches.max(1));
+                .buffer_unordered(concurrency);
             while let Some(fetched) = reads.try_next().await? {
                 // The receiver is gone only when the restore has failed.
                 if sender.send(fetched).await.is_err() {
@@ -470,7 +477,8 @@ impl<'a> Loader<'a> {
 
     async fn fetch(&self, read: Read) -> Result<Fetched<'_>, RestoreError> {
         let RestoreOptions { env, attempts, .. } = self.options;
-        let memory = self.make_room(read.memory()).await?;
+        let least = self.options.inflight_bytes / MAX_LOG_REQUESTS;
+        let memory = self.make_room(read.memory().max(least.into())).await?;
         let storage = self.inputs.storage.as_ref();
         let bytes = match fetch(storage, env.clock.as_ref(), &read, *attempts).await {
             // What no slice is in, is recovered slice by slice.
@@ -512,6 +520,13 @@ impl<'a> Loader<'a> {
         }
         Ok(selection)
     }
+}
+
+/// Returns how many of these requests to send at once. A log that is flushed every few seconds has very many small ones.
+fn concurrency(fetches: usize, reads: &[Read]) -> usize {
+    let bytes = reads.iter().map(Read::memory).fold(1, u64::saturating_add);
+    let factor = (FULL_REQUEST_BYTES * reads.len() as u64 / bytes).clamp(1, MAX_SMALL_REQUESTS);
+    fetches.max(1).saturating_mul(factor as usize)
 }
 
 /// What was read of a partition so far. One thread at a time adds to it.

@@ -81,7 +81,7 @@ pub struct RestoreOptions {
     pub sort_memory: usize,
     /// Share of requests in flight, with their plaintext; one request may exceed it alone.
     pub inflight_bytes: u32,
-    /// Requests at once for each partition.
+    /// Requests at once for each partition. Up to eight small reads of the log count as one.
     pub fetches: usize,
     /// Largest plaintext of one slice that is accepted.
     pub max_slice_bytes: u64,

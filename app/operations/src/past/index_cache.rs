@@ -68,7 +68,7 @@ impl IndexCache {
             .chain(first(logs))
             .map(|listed| listed.object)
             .collect();
-        if is_unchained && !names_all_objects {
+        if is_unchained && !names_all_objects && !archive.catalog().seals.proves(from, until) {
             // Such a log has no proof. Listing it is still much faster than reading its metas.
             let (metas, logs) = tokio::try_join!(storage.list(META_DIR), storage.list(LOG_PREFIX))?;
             (objects, names_all_objects) = ([metas, logs].concat(), true);

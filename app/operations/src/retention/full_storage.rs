@@ -96,17 +96,19 @@ impl Room {
             .collect();
 
         let has_safepoint = archive.info.truncate_safepoint >= truncation.until;
-        for meta in &truncation.metas {
-            if paths.len() >= count {
-                break;
+        for page in plan.expired_metas.pages() {
+            for meta in &page? {
+                if paths.len() >= count {
+                    return Ok(paths);
+                }
+                let logs = logs_of(archive, meta).await.unwrap_or_default();
+                let mut objects: Vec<_> = logs.into_iter().map(|log| log.path).collect();
+                if has_safepoint || MetaName::parse(meta).is_ok_and(|name| name.is_marked_empty()) {
+                    objects.push(meta.clone());
+                }
+                objects.retain(|path| !self.deleted.contains(path));
+                paths.extend(objects);
             }
-            let logs = logs_of(archive, meta).await.unwrap_or_default();
-            let mut objects: Vec<_> = logs.into_iter().map(|log| log.path).collect();
-            if has_safepoint || MetaName::parse(meta).is_ok_and(|name| name.is_marked_empty()) {
-                objects.push(meta.clone());
-            }
-            objects.retain(|path| !self.deleted.contains(path));
-            paths.extend(objects);
         }
         Ok(paths)
     }

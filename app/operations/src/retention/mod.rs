@@ -21,6 +21,7 @@ use std::path::PathBuf;
 use pitr_archive::Archive;
 use pitr_archive::migrations::Migrations;
 use pitr_archive::open::truncated_to;
+use pitr_archive::packed_list::PackedList;
 use pitr_archive::truncation::Sweep;
 use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
@@ -102,6 +103,7 @@ pub struct Retention {
     /// The snapshot with which the archive begins afterwards, if the log is cut at one.
     first_snapshot: Option<(Ts, String)>,
     sweep: Sweep,
+    expired_metas: PackedList<String>,
     /// Folders of the snapshots that go.
     snapshots: Vec<String>,
     /// The snapshots with which a restore can begin, and their folders.
@@ -219,13 +221,13 @@ impl Retention {
             None if keep == Keep::Everything => Ts::ZERO,
             None => interrupted_until(archive, &history).await?,
         };
-        let sweep = if until.is_zero() {
-            Sweep::default()
+        let (sweep, expired_metas) = if until.is_zero() {
+            Default::default()
         } else {
-            Sweep::plan(archive, until).await?
+            Sweep::plan_packed(archive, until).await?
         };
         let truncation = &sweep.truncation;
-        let removes_log = until > log.log_start || !truncation.metas.is_empty();
+        let removes_log = until > log.log_start || !expired_metas.is_empty();
         let (go, mut stay): (Vec<_>, Vec<_>) = base::expected(archive, listed)
             .into_iter()
             .partition(|(at, _)| *at < until || choice.removes(*at, &history.usable));
@@ -266,7 +268,7 @@ impl Retention {
             snapshots_removed: show(&go),
             files_kept,
             bytes_kept,
-            flushes: truncation.metas.len() as u64,
+            flushes: expired_metas.len() as u64,
             log_files: truncation.logs,
             log_bytes: truncation.bytes,
             note: choice.note.clone(),
@@ -280,6 +282,7 @@ impl Retention {
             history,
             choice,
             sweep,
+            expired_metas,
             snapshots,
             unfinished_until,
             change: PolicyChange::default(),

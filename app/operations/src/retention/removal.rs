@@ -116,10 +116,12 @@ impl Removal<'_> {
         let removed = self.remove_snapshots(&catalog, &listed, references).await?;
         let guards = self.remove_guards(&removed, &finished).await;
         self.leftovers.note(guards);
-        for metas in truncation.metas.chunks(BATCH) {
-            self.hold_lock().await?;
-            self.leftovers
-                .note(Truncation::remove(&archive, metas, &gone).await);
+        for page in plan.expired_metas.pages() {
+            for metas in page?.chunks(BATCH) {
+                self.hold_lock().await?;
+                self.leftovers
+                    .note(Truncation::remove(&archive, metas, &gone).await);
+            }
         }
         self.remove_unreferenced_logs().await?;
         self.leftovers.note(remove_useless(storage).await);

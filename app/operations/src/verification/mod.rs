@@ -19,7 +19,7 @@ mod live_cluster;
 pub mod lost_meta;
 mod partition_checks;
 pub mod read_back;
-pub(crate) mod replayed_state;
+pub mod replayed_state;
 mod scratch_restore;
 pub mod snapshots;
 mod tidb_schema;

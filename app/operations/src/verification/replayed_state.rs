@@ -60,7 +60,7 @@ fn require_origin(state: &CheckedState, origin: Origin) -> Result<(), Failure> {
 }
 
 /// Reads all records of a state. Returns the digest of what a restore of it shows, computed without SHA-256.
-pub(crate) async fn digest(state: &CheckedState, temp_dir: &Path) -> Result<ScanDigest, Failure> {
+pub async fn digest(state: &CheckedState, temp_dir: &Path) -> Result<ScanDigest, Failure> {
     let writing = Writing {
         needs_scan_digest: false,
         ..Writing::default()

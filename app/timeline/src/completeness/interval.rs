@@ -1,11 +1,11 @@
 //! An interval of the log that is missing or has no proof, with the details that help to find its cause.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
 
 use pitr_archive::Archive;
 use pitr_archive::coverage::{Coverage, MissingMetas, Stretch};
-use pitr_archive::open::{MetaWalk, meta_paths};
+use pitr_archive::open::{MetaNames, MetaWalk};
 use pitr_archive::verdict::Gap;
 use pitr_failure::Failure;
 use pitr_format::Ts;
@@ -147,13 +147,22 @@ pub(super) async fn name_volumes(
     archive: &Archive,
     time: Ts,
 ) -> Result<(), Failure> {
-    let paths = meta_paths(archive.storage()).await?;
-    let flush_ts = |path: &String| MetaName::parse(path).map_or(Ts::ZERO, |name| name.flush_ts);
-    let middle = paths.partition_point(|path| flush_ts(path) <= time);
-    let nearby = middle.saturating_sub(NEARBY_METAS)..paths.len().min(middle + NEARBY_METAS);
+    let mut names = MetaNames::all(archive.storage());
+    let (mut nearby, mut later) = (VecDeque::new(), 0);
+    while later < NEARBY_METAS
+        && let Some(listed) = names.next().await?
+    {
+        let path = listed.object.path;
+        if later > 0 || MetaName::parse(&path).is_ok_and(|name| name.flush_ts > time) {
+            later += 1;
+        } else if nearby.len() == NEARBY_METAS {
+            nearby.pop_front();
+        }
+        nearby.push_back(path);
+    }
 
     let clock = archive.env().clock.clone();
-    let mut walk = MetaWalk::over(archive.storage().clone(), clock, paths[nearby].to_vec());
+    let mut walk = MetaWalk::over(archive.storage().clone(), clock, nearby.into());
     let mut volumes = BTreeSet::new();
     while let Some(meta) = walk.next().await? {
         for slice in meta.content.into_iter().flat_map(|content| content.slices) {

@@ -364,7 +364,8 @@ impl Storage for TestLog {
         tokio::task::yield_now().await;
         let mut found = self.others.list_after(prefix, after, most).await?;
         if prefix == META_DIR {
-            found.extend(self.list_metas(after, most));
+            // One more, so that the page is full even if one is left out.
+            found.extend(self.list_metas(after, most.saturating_add(1)));
             found.sort();
             found.dedup_by(|a, b| a.object.path == b.object.path);
             let (path, listings) = &mut *self.unlisted.lock().unwrap();
@@ -380,6 +381,8 @@ impl Storage for TestLog {
             object,
             version: None,
         }));
+        found.sort();
+        found.truncate(most);
         Ok(self.listed(found))
     }
 

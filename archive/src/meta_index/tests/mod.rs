@@ -2,6 +2,7 @@
 
 mod by_keys;
 mod log;
+mod paging;
 mod recent;
 
 use std::sync::Arc;

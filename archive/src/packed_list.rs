@@ -1,0 +1,139 @@
+//! A list that is compressed in memory. The name of a meta takes over 200 bytes as a string, and an archive can have millions.
+
+use std::collections::VecDeque;
+
+use pitr_format::compress::{compress, decompress};
+use pitr_format::object_name::META_DIR;
+use pitr_storage::{StorageError, StorageErrorKind};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+/// Items that are compressed together.
+const PAGE_ITEMS: usize = 2048;
+
+/// Items in the order in which they were added. The methods fail only if zstd does.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct PackedList<T> {
+    /// The full pages, each with its uncompressed length.
+    packed: VecDeque<(Vec<u8>, u64)>,
+    last_page: Vec<T>,
+}
+
+impl<T: Clone + Default + Serialize + DeserializeOwned> PackedList<T> {
+    /// Returns the number of items.
+    pub fn len(&self) -> usize {
+        self.packed.len() * PAGE_ITEMS + self.last_page.len()
+    }
+
+    /// Returns whether there are no items.
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    /// Returns the items, one page at a time.
+    pub fn pages(&self) -> impl Iterator<Item = Result<Vec<T>, StorageError>> {
+        (0..=self.packed.len()).map(|number| match self.packed.get(number) {
+            Some(page) => unpack(page),
+            None => Ok(self.last_page.clone()),
+        })
+    }
+
+    pub(crate) fn push(&mut self, item: T) -> Result<(), StorageError> {
+        self.last_page.push(item);
+        if self.last_page.len() == PAGE_ITEMS {
+            let text = serde_json::to_vec(&self.last_page).map_err(failed)?;
+            let page = compress(&text).map_err(failed)?;
+            self.packed.push_back((page, text.len() as u64));
+            self.last_page.clear();
+        }
+        Ok(())
+    }
+
+    /// Removes and returns the first page, which is empty only if the list is.
+    pub(crate) fn pop_page(&mut self) -> Result<Vec<T>, StorageError> {
+        match self.packed.pop_front() {
+            Some(page) => unpack(&page),
+            None => Ok(std::mem::take(&mut self.last_page)),
+        }
+    }
+
+    pub(crate) fn for_each(&self, mut visit: impl FnMut(T)) -> Result<(), StorageError> {
+        for page in self.pages() {
+            page?.into_iter().for_each(&mut visit);
+        }
+        Ok(())
+    }
+
+    pub(crate) fn filter_map<U: Clone + Default + Serialize + DeserializeOwned>(
+        mut self,
+        mut convert: impl FnMut(T) -> Option<U>,
+    ) -> Result<PackedList<U>, StorageError> {
+        let mut converted = PackedList::default();
+        while !self.is_empty() {
+            for item in self.pop_page()?.into_iter().filter_map(&mut convert) {
+                converted.push(item)?;
+            }
+        }
+        Ok(converted)
+    }
+
+    /// A stable sort. It unpacks all items at once, unless they are in order already.
+    pub(crate) fn sort_by_key<K: Ord>(
+        &mut self,
+        key: impl Fn(&T) -> K,
+    ) -> Result<(), StorageError> {
+        let (mut previous, mut is_sorted) = (None, true);
+        self.for_each(|item| {
+            let next = Some(key(&item));
+            is_sorted &= previous <= next;
+            previous = next;
+        })?;
+        if is_sorted {
+            return Ok(());
+        }
+
+        let mut items = Vec::with_capacity(self.len());
+        std::mem::take(self).for_each(|item| items.push(item))?;
+        items.sort_by_cached_key(key);
+        items.into_iter().try_for_each(|item| self.push(item))
+    }
+}
+
+fn unpack<T: DeserializeOwned>((page, length): &(Vec<u8>, u64)) -> Result<Vec<T>, StorageError> {
+    serde_json::from_slice(&decompress(page, *length).map_err(failed)?).map_err(failed)
+}
+
+fn failed(error: impl std::error::Error) -> StorageError {
+    StorageError {
+        kind: StorageErrorKind::Transient,
+        action: "buffer the listing of",
+        path: META_DIR.to_owned(),
+        uri: "memory".to_owned(),
+        detail: error.to_string(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn it_behaves_like_a_vector_across_page_boundaries() {
+        for length in [0, 1, PAGE_ITEMS, PAGE_ITEMS + 1, 3 * PAGE_ITEMS - 1] {
+            let mut expected: Vec<_> = (0..length).collect();
+            let mut list = PackedList::default();
+            expected.iter().for_each(|item| list.push(*item).unwrap());
+            assert_eq!(list.len(), length);
+
+            // Each page is in order by itself.
+            list.sort_by_key(|item| item % PAGE_ITEMS).unwrap();
+            expected.sort_by_key(|item| item % PAGE_ITEMS);
+            let filtered = list.filter_map(|item| (item % 7 != 1).then_some(item));
+            expected.retain(|item| item % 7 != 1);
+
+            let mut found = Vec::new();
+            filtered.unwrap().for_each(|item| found.push(item)).unwrap();
+            assert_eq!(found, expected);
+        }
+    }
+}
