@@ -101,6 +101,8 @@ class Reading(WithWorkplace):
     def test_a_pin_with_the_name_of_a_period_is_used_with_a_warning(self) -> None:
         it = Months(self.place)
         it.log_a_quarter()
+        self.assertEqual(it.scan(monthly(3)), it.expected[monthly(3)], "the log stands in for a state that is not due yet")
+        self.assertIn("but the archive ends at", it.failure(2, "scan", "--at", monthly(4)))
         self.assertIn("still selects the pin", it.failure(0, "keep", monthly(1), "--at", it.end))
         it.run("log", "truncate", "--until", it.end, "--keep-monthly", 12, "--yes")
 

@@ -48,8 +48,8 @@ class Sidecar(unittest.TestCase):
         prelude = f'export PATH={shlex.quote(str(TARGET))}:"$PATH" TZ=UTC XDG_CACHE_HOME="$PWD/cache"; mysql() {{ cat > loaded.sql; }}; exec 2>&1'
         done = subprocess.run(["bash", "-eo", "pipefail", "-c", f"{prelude}; {command}"], cwd=self.folder, capture_output=True, text=True, timeout=600)
         self.assertEqual(done.returncode, 0, f"{command}\n{done.stdout}")
-        # The recording builds an index, and the guides announce this warning.
-        return re.sub(r"(?m)^WARNING: files ingested between .* are assumed to belong to an index .*\n", "", done.stdout)
+        # The recording has ended and builds an index. The guides announce these warnings.
+        return re.sub(r"(?m)^WARNING: (?:the archive ends at|files ingested between .* are assumed to belong to an index) .*\n", "", done.stdout)
 
     def check_example(self, command: str, shown: str) -> None:
         self.assertEqual(VARYING.sub("…", self.run_command(command)), VARYING.sub("…", shown), command)
@@ -72,6 +72,19 @@ class Sidecar(unittest.TestCase):
         for command, shown in examples(WRONG_UPDATE):
             self.check_example(re.sub(r"(?<=--transaction )\d+", str(wrong.committed), command), shown)
         self.assertIn("UPDATE IGNORE `shop`.`orders` SET", (self.folder / "loaded.sql").read_text())
+
+    def test_a_period_from_two_lines_of_the_history_omits_no_transaction_in_silence(self) -> None:
+        lines = sorted(self.run_command(f"tikv-pitr tables history shop.orders {ARCHIVE}").splitlines())
+        first, last = (line.split() for line in lines[1:3])
+
+        def undo(since: str, until: str) -> str:
+            return self.run_command(f"tikv-pitr tables undo shop.orders --since '{since}' --until '{until}' --to undo.sql {ARCHIVE}")
+
+        self.assertIn(f"To include it, specify `--since {first[-3]}`", undo(first[0], last[0]))
+        self.assertIn(f"To include it, specify `--until {last[-1]}`", undo(" ".join(first[1:3]), " ".join(last[1:3])))
+        whole = undo(first[-3], last[-1])
+        self.assertNotIn("is not undone", whole)
+        self.assertRegex(whole, r"with [1-9] inserts?, [1-9] updates")
 
     def test_the_export_of_the_readme_has_the_rows_of_the_table(self) -> None:
         (command,) = (command for command, _ in examples(ROOT / "README.md") if command.startswith("tikv-pitr tables "))

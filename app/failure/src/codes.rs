@@ -395,6 +395,12 @@ codes! {
         effect: "Nothing was changed.",
         action: "Start the log in an empty storage: `tikv-pitr log start -u PD:2379 --task-name NAME -s URL --with-snapshot`."
     }
+    ArchiveBehind = 1320 => TryAgain {
+        title: "The archive has not reached the present",
+        cause: "The log is paused or stopped, `serve` is not running, a store cannot flush, or an open transaction blocks the checkpoint.",
+        effect: "The latest changes cannot be restored yet.",
+        action: "Fix the problem that `tikv-pitr status -u PD:2379` shows, or raise `--wait`, and run the command again."
+    }
     NoBackupMeta = 1401 => NotFound {
         title: "The archive has no `backupmeta`",
         cause: "The storage is not mounted, the URL is wrong, the object was lost, the backup has not finished, or the task was not started by `serve`, `log start` or `br log start`.",
@@ -771,7 +777,7 @@ codes! {
         title: "There are no changes to undo",
         cause: "The tables were not changed by that transaction or in that period, or the changes have not reached the archive yet.",
         effect: "No file was written.",
-        action: "Run `tikv-pitr tables history DB.TABLE -s URL` to list the transactions. After a recent change, wait for the next flush of the log."
+        action: "Run `tikv-pitr tables history DB.TABLE -s URL` to list the transactions."
     }
     TableChangedSince = 1571 => Conflict {
         title: "The table has changed too much for an undo",

@@ -54,19 +54,42 @@ pub async fn keep(archive: &Archive, name: &str, at: Ts) -> Result<Hold, Failure
     let warning = require_restorable(archive, at).await?;
     let existed = list(archive).await?.iter().any(|hold| hold.name == name);
     let hold = keep_log(archive, name, at).await?;
-
-    // On a full storage, a truncation deletes expired data before it can write its lock. It stops when it sees this pin.
-    let checking = async {
-        let current = Archive::open(archive.storage().clone(), archive.env().clone()).await?;
-        require_restorable(&current, at).await
-    };
-    if !existed && let Err(failure) = Box::pin(checking).await {
+    if !existed && let Err(failure) = Box::pin(check_again(archive, at)).await {
         return Err(undo(archive, name, failure).await);
     }
     if let Some(warning) = warning {
         tracing::warn!("{warning}");
     }
     Ok(hold)
+}
+
+/// Like [`keep`] for a time that the log has yet to reach. The pin is written first, and `wait` then gets its time. A new pin is removed
+/// after a failure, so that the next attempt pins its own time.
+pub async fn keep_ahead(
+    archive: &Archive,
+    name: &str,
+    at: Ts,
+    wait: impl AsyncFnOnce(Ts) -> Result<(), Failure>,
+) -> Result<Hold, Failure> {
+    let existed = list(archive).await?.iter().any(|hold| hold.name == name);
+    let hold = keep_log(archive, name, at).await?;
+    let checking = async {
+        wait(hold.at.ts()).await?;
+        check_again(archive, hold.at.ts()).await
+    };
+    match Box::pin(checking).await {
+        Ok(Some(warning)) => tracing::warn!("{warning}"),
+        Ok(None) => {}
+        Err(failure) if existed => return Err(failure.effect("the existing pin is unchanged")),
+        Err(failure) => return Err(undo(archive, name, failure).await),
+    }
+    Ok(hold)
+}
+
+/// On a full storage, a truncation deletes expired data before it can write its lock. It stops only when it sees the pin.
+async fn check_again(archive: &Archive, at: Ts) -> Result<Option<String>, Failure> {
+    let current = Archive::open(archive.storage().clone(), archive.env().clone()).await?;
+    require_restorable(&current, at).await
 }
 
 /// Fails if a restore to this time would be refused. Returns what the user should know about such a restore.

@@ -38,6 +38,7 @@ pub mod meanwhile;
 pub mod no_target;
 pub mod past_log;
 pub mod plan;
+pub mod present;
 pub mod recovery_window;
 pub mod references;
 pub mod repair;

@@ -71,7 +71,7 @@ pub fn is_other_history(failure: &Failure) -> bool {
 }
 
 /// The URI of an open storage lacks options such as the Azure account, so the task's are dropped too.
-fn writes_to(task: &StreamBackupTaskInfo, uri: &str) -> bool {
+pub(crate) fn writes_to(task: &StreamBackupTaskInfo, uri: &str) -> bool {
     match (backend_of_url(&url_of_task(task)), backend_of_url(uri)) {
         (Ok(own), Ok(other)) => is_same_place(&own, &other),
         _ => false,

@@ -206,7 +206,8 @@ pub fn duration(text: &str) -> Result<Duration, String> {
     read_duration(text, time::DurationScale::Short)
 }
 
-fn read_duration(text: &str, scale: time::DurationScale) -> Result<Duration, String> {
+/// Reads a duration, and warns if its unit is unlikely for this scale.
+pub fn read_duration(text: &str, scale: time::DurationScale) -> Result<Duration, String> {
     warn(time::duration_warning(text, scale));
     time::parse_duration(text).map_err(|error| error.to_string())
 }

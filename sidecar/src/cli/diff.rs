@@ -18,7 +18,9 @@ use serde::Serialize;
 use super::args::{OutputArgs, RangeArgs};
 use super::diff_paths::VolumePaths;
 use super::output::Lines;
-use super::past_args::{PastArgs, volume_path};
+use super::past_args::PastArgs;
+use super::path_args::volume_path;
+use super::present_args::PresentArgs;
 use super::volume_args::say_notes;
 use super::{Outcome, archive, output};
 
@@ -29,7 +31,7 @@ Examples:
   tikv-pitr diff --since -1d --deleted /projects -s s3://BUCKET/prod
 
 Files of JuiceFS volumes are shown by path. The last example finds the point in time just before
-the folder was deleted.";
+the folder was deleted. Only `--deleted` waits for the latest changes, and uses `-u` and `--wait`.";
 
 /// The lines of text for files are sorted in groups of this size.
 const SORTED_FILES: usize = 50_000;
@@ -47,7 +49,7 @@ pub struct Args {
         allow_hyphen_values = true
     )]
     from: String,
-    /// End of the comparison, in the same formats. Default: `latest`.
+    /// End of the comparison, in the same formats. Default: `latest`, or now with `--deleted`.
     #[arg(
         long = "until",
         alias = "to",
@@ -71,6 +73,8 @@ pub struct Args {
     count: bool,
     #[command(flatten)]
     pub(super) past: PastArgs,
+    #[command(flatten)]
+    present: PresentArgs,
     #[command(flatten)]
     output: OutputArgs,
 }
@@ -261,6 +265,9 @@ pub async fn run(args: Args) -> Outcome {
         .source(args.past.point(args.to.as_deref()).await?)
         .await?;
     source.keys = KeySelection::of(args.ranges.sorted_with_escapes()?);
+    if args.deleted.is_some() {
+        source = args.present.catch_up(source).await?;
+    }
     let (differences, starts_later) =
         Differences::open_from_earliest(source.clone(), &from, args.past.options())
             .await

@@ -95,6 +95,7 @@ pub fn schemas() -> Vec<(&'static str, Schema)> {
         ("key-remove", schema::<super::key::Report>()),
         ("release", schema::<keep::Report>()),
         ("log-compact", schema::<CompactReport>()),
+        ("log-flush", schema::<super::log_flush::Report>()),
         ("log-list", schema::<log_list::Report>()),
         ("log-metadata", schema::<log_metadata::Report>()),
         ("log-pause", schema::<log_pause::Report>()),

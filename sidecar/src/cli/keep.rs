@@ -11,14 +11,16 @@ use pitr_operations::states::{self, NewState};
 use pitr_restore_worker::Progress;
 use pitr_storage::SharedStorage;
 use pitr_timeline::holds::{self, Hold};
+use pitr_timeline::present::Present;
 use pitr_timeline::states::report::CONTENTS_NOTICE;
 use pitr_timeline::states::{Name, StateReport, StatesReport, names, store, with_tso};
 use pitr_timeline::{Timeline, When, resolve};
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::args::{OutputArgs, StorageArgs, optional_end, point_in};
+use super::args::{OutputArgs, StorageArgs, optional_end, point_in, read_duration};
 use super::key_args::KeyArgs;
+use super::present_args::PresentArgs;
 use super::verify_restore::RoomArgs;
 use super::{Outcome, output, progress};
 
@@ -31,7 +33,10 @@ Examples:
 
 A pin protects its point in time, and all later ones, from `log truncate` and from the retention
 period of `serve`. With `--only`, just that point in time is retained, as a long-term state that
-needs no log. `--at NAME` selects either in other commands.";
+needs no log. `--at NAME` selects either in other commands.
+
+Without `--at`, the command returns when the archive has every change so far, or fails. If the log
+has ended, it uses that end, and warns.";
 
 /// Arguments of `keep`.
 #[derive(Debug, clap::Args)]
@@ -42,7 +47,7 @@ pub struct Args {
     /// Name of the pin or the long-term state to create. Without a name, all are listed.
     name: Option<String>,
     /// Earliest point in time that must remain restorable: a date and time (`2026-11-22 09:10:28`, local unless it has an offset), `20:48`,
-    /// `-10m`, Unix time, a TSO, a name or `latest`. Default: `latest`.
+    /// `-10m`, Unix time, a TSO, a name or `latest`. Default: now.
     #[arg(
         long,
         value_name = "TIME",
@@ -53,9 +58,11 @@ pub struct Args {
     /// Retain only this point in time, as a long-term state, and not the log after it. The state is created now.
     #[arg(long, requires = "name")]
     only: bool,
-    /// Last day on which the name retains the state, or a point in time. Default: no limit.
+    /// Last day on which the name retains the state, a point in time, or a duration such as `90d`. Default: no limit.
     #[arg(long, value_name = "DATE", requires = "only")]
     expires: Option<String>,
+    #[command(flatten)]
+    present: PresentArgs,
     #[command(flatten)]
     keys: KeyArgs,
     #[command(flatten)]
@@ -113,7 +120,7 @@ pub async fn run(args: Args) -> Outcome {
 async fn pin(args: &Args, name: &str) -> Outcome {
     let storage = args.storage.storage.open_existing()?;
     let archive = Archive::open(storage, Env::default()).await?;
-    let at = time_of(&Timeline::of(archive.clone()).await?, args).await?;
+    let (at, present) = time_of(&Timeline::of(archive.clone()).await?, args).await?;
 
     let index = store::read(archive.storage()).await?;
     let mut given = index.states.iter().flat_map(|state| &state.names);
@@ -126,29 +133,59 @@ async fn pin(args: &Args, name: &str) -> Outcome {
             .action("choose another name"));
     }
 
-    let pin = holds::keep(&archive, name, at).await?;
-    // Not refused, because released versions accept these names.
-    if names::is_reserved(name) {
-        args.output.warn(&[format!(
+    let pin = match &present {
+        Some(present) => {
+            let wait = async |at| args.present.wait(present, at).await;
+            Box::pin(holds::keep_ahead(&archive, name, at, wait)).await?
+        }
+        None => holds::keep(&archive, name, at).await?,
+    };
+    warn_of_meaning(&pin, at);
+    show(archive.storage(), args.output, |_| line(&pin)).await
+}
+
+/// Warns if `--at NAME` may not select the `requested` time. None of these cases is refused, because released versions accept them.
+fn warn_of_meaning(Hold { name, at, .. }: &Hold, requested: Ts) {
+    if at.ts() != requested {
+        output::warn_of([advice![
+            "the pin {name} already exists, and was not moved: `--at {name}` still means {at}. To move it, run ",
+            command!["release", "{name}", Archive],
+            ", and then this command again"
+        ]]);
+    }
+    if names::is_time(name) {
+        output::warn_of([format!(
+            "`{name}` is also a point in time, so it does not select this pin: specify `--at {}`, or choose another name",
+            at.tso
+        )]);
+    } else if names::is_reserved(name) {
+        output::warn_of([format!(
             "a long-term state may get the name {name} too; `--at {name}` then still selects the pin"
         )]);
     }
-    show(archive.storage(), args.output, |_| line(&pin)).await
 }
 
 async fn keep_state(args: &Args, name: &str) -> Outcome {
     let expires = expiry(args.expires.as_deref(), time::local_now())?;
     let url = args.keys.attach_to(&args.storage.storage)?;
     let temp_dir = args.room.temp_dir();
-    let timeline = storage::timeline(&url, args.room.env(), temp_dir.clone()).await?;
+    let mut timeline = storage::timeline(&url, args.room.env(), temp_dir.clone()).await?;
+    let (at, present) = time_of(&timeline, args).await?;
     let new = NewState {
-        at: time_of(&timeline, args).await?,
+        at,
         periods: Vec::new(),
         name: Some(Name {
             name: name.to_owned(),
             expires: expires.map(Ts::get),
         }),
     };
+    if let Some(present) = present {
+        let index = store::read(timeline.storage()).await?;
+        new.check_name(timeline.archive(), &index).await?;
+        let waited = args.present.wait(&present, at).await;
+        waited.map_err(|failure| failure.effect("no long-term state was created"))?;
+        timeline = timeline.reopen().await?;
+    }
 
     let shown = Arc::new(Progress::default());
     let creating = states::create(&timeline, &new, &temp_dir, shown.clone());
@@ -171,13 +208,24 @@ async fn keep_state(args: &Args, name: &str) -> Outcome {
     show(timeline.storage(), args.output, |_| text).await
 }
 
-async fn time_of(timeline: &Timeline, args: &Args) -> Result<Ts, Failure> {
+/// Returns the time to retain, and the present if the archive has yet to reach that time.
+async fn time_of(timeline: &Timeline, args: &Args) -> Result<(Ts, Option<Present>), Failure> {
+    if args.at.is_none() && timeline.info().backup_meta.is_some() {
+        let present = args.present.now(timeline.archive()).await;
+        let Some(ended) = present.ended() else {
+            return Ok((present.at, Some(present)));
+        };
+        output::warn_of([format!(
+            "{}. The latest restorable time is used instead of the present",
+            ended.what
+        )]);
+    }
     let mut at = point_in(timeline.storage(), args.at.as_deref()).await?;
     if args.only {
         at = with_tso(timeline.archive(), at).await?;
     }
     let inventory = timeline.inventory(Some(Ts::MAX)).await?;
-    resolve(timeline.archive(), &inventory.facts, &When::given(at))
+    resolve(timeline.archive(), &inventory.facts, &When::given(at)).map(|at| (at, None))
 }
 
 fn expiry(text: Option<&str>, now: Ts) -> Result<Option<Ts>, Failure> {
@@ -186,7 +234,17 @@ fn expiry(text: Option<&str>, now: Ts) -> Result<Option<Ts>, Failure> {
         .filter(|text| text.len() == "2040-01-01".len())
         .and_then(|text| text.parse::<jiff::civil::Date>().ok())
         .map(|date| format!("{date} 23:59:59"));
-    let Some(point) = optional_end(end_of_day.as_deref().or(text))? else {
+    let after_duration = |text: &str| {
+        let span = read_duration(text.trim_start_matches('+'), time::DurationScale::Long).ok()?;
+        let end = time::timestamp(now).checked_add(span).ok()?;
+        let ms = end.as_millisecond().unsigned_abs();
+        (ms <= Ts::MAX.physical_ms()).then_some(time::Point::Instant(ms))
+    };
+    let point = match text.and_then(after_duration) {
+        None => optional_end(end_of_day.as_deref().or(text))?,
+        point => point,
+    };
+    let Some(point) = point else {
         return Ok(None);
     };
     match point.resolve(now, None) {
@@ -310,7 +368,11 @@ mod tests {
         assert_eq!(expiry(None, now), Ok(None));
         let later = expiry(Some("2040-01-01T00:00:00Z"), now);
         assert_eq!(later, Ok(Some(Ts::compose(2_208_988_800_000, 0))));
-        for text in ["2020-01-01T00:00:00Z", "-1h", "latest"] {
+        let in_90_days = Ts::compose(now.physical_ms() + 90 * 86_400_000, 0);
+        for text in ["90d", "+90d", "90 days"] {
+            assert_eq!(expiry(Some(text), now), Ok(Some(in_90_days)), "{text}");
+        }
+        for text in ["2020-01-01T00:00:00Z", "-1h", "latest", "0s", "5000y"] {
             assert_eq!(expiry(Some(text), now).unwrap_err().code, Code::BadTime);
         }
     }

@@ -30,6 +30,7 @@ mod keep_args;
 mod key;
 mod key_args;
 mod log_compact;
+mod log_flush;
 mod log_list;
 mod log_metadata;
 mod log_pause;
@@ -45,6 +46,8 @@ mod open_files;
 mod operator;
 pub(crate) mod output;
 mod past_args;
+mod path_args;
+mod present_args;
 mod progress;
 mod progress_log;
 mod protection_advice;
@@ -169,7 +172,7 @@ enum Verb {
     /// Estimate the monthly cost and the restore time.
     Estimate(estimate::Args),
     /// Protect a point in time from deletion, or list the protected ones.
-    Keep(keep::Args),
+    Keep(Box<keep::Args>),
     /// Remove a pin or a name that `keep` created.
     Release(keep::ReleaseArgs),
     /// List and rotate the master keys of an encrypted archive.
@@ -231,6 +234,8 @@ impl Verb {
 enum LogVerb {
     /// Start or continue a log.
     Start(Box<log_start::Args>),
+    /// Flush the logs, and wait until the archive has every change so far.
+    Flush(log_flush::Args),
     /// Pause a log. GC stays blocked at its checkpoint.
     Pause(log_pause::Args),
     /// Resume a paused log from its checkpoint.
@@ -418,7 +423,7 @@ async fn dispatch(verb: Verb) -> Outcome {
         Verb::Restore(RestoreVerb::Ratelimit(args)) => {
             interruptible(|| ratelimit::run(Limited::Restores, args)).await
         }
-        Verb::Keep(args) => interruptible(|| keep::run(args)).await,
+        Verb::Keep(args) => interruptible(|| keep::run(*args)).await,
         Verb::Release(args) => interruptible(|| keep::release(args)).await,
         Verb::Check(args) => interruptible(|| check::run(args)).await,
         Verb::Diagnose(args) => interruptible(|| diagnose::run(args)).await,
@@ -440,6 +445,7 @@ async fn dispatch(verb: Verb) -> Outcome {
         Verb::Tables(verb) => boxed(|| tables::run(*verb)).await,
         Verb::SpeedTest(args) => boxed(|| speed_test::run(args)).await,
         Verb::Status(args) => interruptible(|| status::run(args)).await,
+        Verb::Log(LogVerb::Flush(args)) => interruptible(|| log_flush::run(args)).await,
         Verb::Log(LogVerb::Pause(args)) => interruptible(|| log_pause::run(args)).await,
         Verb::Log(LogVerb::Resume(args)) => interruptible(|| log_resume::run(args)).await,
         Verb::Log(LogVerb::List(args)) => interruptible(|| log_list::run(args)).await,

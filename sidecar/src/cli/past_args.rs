@@ -1,9 +1,7 @@
 //! Flags of the verbs that read the past from an archive: `view`, `get`, `scan`, `history`, `diff`.
 
-use std::os::unix::ffi::OsStrExt as _;
 use std::path::PathBuf;
 
-use clap::builder::{OsStringValueParser, TypedValueParser};
 use pitr_budget::MemoryBudget;
 use pitr_daemon::config::ByteSize;
 use pitr_daemon::storage;
@@ -14,7 +12,6 @@ use pitr_operations::past::{Access, Options};
 use pitr_restore_worker::Env;
 use pitr_timeline::br::BrArchive;
 use pitr_timeline::{Begin, LogSource, Policy, When};
-use pitr_volume::path::VolumePath;
 
 use super::args::{StorageArgs, or_name_at, point_at, start_point};
 use super::key_args::{KeyArgs, SnapshotKeyArgs};
@@ -145,9 +142,4 @@ impl PastArgs {
             index_dir: storage::index_dir(self.storage.storage.with_credentials()),
         }
     }
-}
-
-/// Reads a path in a JuiceFS volume: its bytes, or the text that is printed for them.
-pub(super) fn volume_path() -> impl TypedValueParser<Value = VolumePath> {
-    OsStringValueParser::new().map(|text| VolumePath::parse(text.as_bytes()))
 }

@@ -14,6 +14,7 @@ use super::args::OutputArgs;
 use super::diff::{FileType, shell_word};
 use super::output;
 use super::past_args::PastArgs;
+use super::present_args::PresentArgs;
 
 /// A volume in an archive.
 #[derive(Debug, clap::Args)]
@@ -28,9 +29,8 @@ pub(super) struct ArchivedVolume {
 }
 
 impl ArchivedVolume {
-    /// Returns the name of the volume, and its keys up to a point in time.
-    pub async fn source(&self, at: Option<&str>) -> Result<(String, LogSource), Failure> {
-        let mut source = self.past.source(self.past.point(at).await?).await?;
+    /// Returns the name of the volume, and the source with only its keys.
+    pub async fn select(&self, mut source: LogSource) -> Result<(String, LogSource), Failure> {
         let volume = match &self.volume {
             Some(volume) => volume.clone(),
             None => volumes::only(source.clone(), &self.past.options()).await?,
@@ -51,7 +51,7 @@ pub(super) struct Interval {
         allow_hyphen_values = true
     )]
     from: Option<String>,
-    /// End of the search. Default: `latest`.
+    /// End of the search. Default: now.
     #[arg(
         long = "until",
         alias = "to",
@@ -60,6 +60,8 @@ pub(super) struct Interval {
         hide_short_help = true
     )]
     to: Option<String>,
+    #[command(flatten)]
+    present: PresentArgs,
 }
 
 impl Interval {
@@ -73,7 +75,9 @@ impl Interval {
             Some(from) => Some(volume.past.start_point(from).await?),
             None => None,
         };
-        let (name, source) = volume.source(self.to.as_deref()).await?;
+        let until = volume.past.point(self.to.as_deref()).await?;
+        let whole = volume.past.source(until).await?;
+        let (name, source) = volume.select(self.present.catch_up(whole).await?).await?;
         let archived = Archived::read(&source).await?;
         let asked = since
             .as_ref()

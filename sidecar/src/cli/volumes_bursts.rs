@@ -164,6 +164,7 @@ async fn list(
     }
     out.flush();
 
+    output::say(&format!("note: the search ends at {}", time::line(to)));
     if found.len() > 1 && !likeliest.is_routine {
         let first = time::show(likeliest.first).to_second();
         output::say(&format!(
@@ -185,7 +186,7 @@ async fn list(
     }
     if found.iter().any(|burst| burst.may_continue) {
         output::say(
-            "warning: a burst may continue after the end of the search: make sure that its cause has stopped, and wait for the next flush of the log",
+            "warning: a burst may continue after the end of the search: make sure that its cause has stopped, and run the command again",
         );
     }
     if has_routine {
@@ -258,8 +259,8 @@ fn nothing_found(log: &Differences, path: &VolumePath) -> Failure {
     let what =
         format!("nothing was deleted, overwritten or renamed in {path} between {from} and {to}");
     Failure::new(Code::KeyNotInLog, what)
-        .effect("the accident has not reached the archive yet, or it happened at another time")
-        .action("after a recent accident, wait for the next flush of the log; otherwise search another period")
+        .effect("the accident happened elsewhere, or at another time")
+        .action("search another path or period")
 }
 
 /// Returns the lines that say which point in time a recovery has chosen, why, and which others there are.

@@ -20,7 +20,8 @@ use serde::Serialize;
 
 use super::args::{OutputArgs, or_name_at, point};
 use super::output::Lines;
-use super::past_args::{PastArgs, volume_path};
+use super::past_args::PastArgs;
+use super::path_args::volume_path;
 use super::volume_args::say_notes;
 use super::{Outcome, output};
 

@@ -15,7 +15,7 @@ use serde::Serialize;
 
 use super::diff::{FileType, shell_word};
 use super::output::Lines;
-use super::past_args::volume_path;
+use super::path_args::volume_path;
 use super::volume_args::{ArchivedVolume, Interval, path_argument, say_notes};
 use super::volumes_check::{BucketArgs, ShownState};
 use super::{Outcome, output, volumes_bursts};

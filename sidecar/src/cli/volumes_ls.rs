@@ -21,6 +21,7 @@ use serde::Serialize;
 
 use super::diff::{FileType, shell_word};
 use super::output::Lines;
+use super::path_args::volume_path_text;
 use super::volume_args::{ArchivedVolume, path_argument, say_notes};
 use super::{Outcome, output};
 
@@ -35,7 +36,7 @@ Examples:
 pub struct Args {
     /// Path of the folder or file, from the root of the volume. With `--long`, a symbolic link to a folder is followed only if a slash
     /// follows it.
-    #[arg(default_value = "/")]
+    #[arg(default_value = "/", value_parser = volume_path_text())]
     path: OsString,
     /// Point in time: a date and time, `20:48`, `-10m`, Unix time, a TSO, or the name of a pin or a long-term state. Default: `latest`.
     #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
@@ -77,7 +78,9 @@ struct Details {
 
 /// Runs the command.
 pub async fn run(args: Args) -> Outcome {
-    let (volume, source) = args.volume.source(args.at.as_deref()).await?;
+    let past = &args.volume.past;
+    let whole = past.source(past.point(args.at.as_deref()).await?).await?;
+    let (volume, source) = args.volume.select(whole).await?;
     let options = args.volume.past.options().with_access(Access::Lookups);
     let data = PastData::open(source.clone(), Versions::Newest, options.clone()).await?;
     output::warn_of(&data.plan().warnings());

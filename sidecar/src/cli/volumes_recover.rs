@@ -16,7 +16,9 @@ use serde::Serialize;
 
 use super::args::OutputArgs;
 use super::output::Lines;
-use super::past_args::{PastArgs, volume_path};
+use super::past_args::PastArgs;
+use super::path_args::unambiguous_path;
+use super::present_args::PresentArgs;
 use super::volumes_bursts::explain_choice;
 use super::volumes_check::{BucketArgs, ShownState};
 use super::{Outcome, output, progress};
@@ -36,7 +38,7 @@ mount. After an interruption, run the same command again.";
 #[command(after_help = EXAMPLES)]
 pub struct Args {
     /// Paths of folders or files, from the root of the volume.
-    #[arg(value_name = "PATH", value_parser = volume_path(), required_unless_present_any = ["paths_from", "pattern"])]
+    #[arg(value_name = "PATH", value_parser = unambiguous_path(), required_unless_present_any = ["paths_from", "pattern"])]
     paths: Vec<VolumePath>,
     /// Also recover the paths in this file, or in the standard input for `-`: one per line, separated by NUL, or the output of
     /// `volumes find`.
@@ -76,6 +78,8 @@ pub struct Args {
     bucket: BucketArgs,
     #[command(flatten)]
     pub(super) past: PastArgs,
+    #[command(flatten)]
+    present: PresentArgs,
     #[command(flatten)]
     output: OutputArgs,
 }
@@ -141,11 +145,18 @@ pub async fn run(args: Args) -> Outcome {
         Some(file) => Some(read_list(file).await?),
         None => None,
     };
+    let selection = Selection::new(&args.paths, list, args.pattern);
+    let mut source = args.past.source(at.clone()).await?;
+    if at.is_some() || selection.needs_time() {
+        source = args.present.catch_up(source).await?;
+    }
+    // The later log supplies the newest settings of the volume.
+    source.when.point = None;
     let request = Request {
-        source: args.past.source(None).await?,
+        source,
         options: args.past.options(),
         volume: args.volume,
-        selection: Selection::new(&args.paths, list, args.pattern),
+        selection,
         at,
         destination: args.to,
         overwrites: args.overwrite,

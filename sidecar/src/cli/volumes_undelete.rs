@@ -16,7 +16,7 @@ use serde::Serialize;
 
 use super::args::{OutputArgs, PdArgs};
 use super::interrupt::Interrupt;
-use super::past_args::volume_path;
+use super::path_args::unambiguous_path;
 use super::reading::reading;
 use super::restore_display::{self, Lines};
 use super::restore_point::target_of;
@@ -37,7 +37,7 @@ in that case, repeat this command. After copying, run `volumes hide`.";
 #[command(after_help = EXAMPLES)]
 pub struct Args {
     /// Path of the folder or file in the volume.
-    #[arg(value_parser = volume_path())]
+    #[arg(value_parser = unambiguous_path())]
     path: VolumePath,
     #[command(flatten)]
     volume: VolumeArgs,

@@ -16,7 +16,9 @@ use serde::Serialize;
 use super::args::OutputArgs;
 use super::diff::shell_word;
 use super::output::Lines;
-use super::past_args::{PastArgs, volume_path};
+use super::past_args::PastArgs;
+use super::path_args::unambiguous_path;
+use super::present_args::PresentArgs;
 use super::volumes_check::{BucketArgs, ShownState};
 use super::{Outcome, output, progress};
 
@@ -39,14 +41,14 @@ A plan exits with 0.";
 #[command(after_help = EXAMPLES)]
 pub struct Args {
     /// Path of a folder or file, from the root of the volume.
-    #[arg(value_parser = volume_path())]
+    #[arg(value_parser = unambiguous_path())]
     path: VolumePath,
     /// A time before the burst: a date and time, `20:48`, `-10m`, `yesterday`, Unix time, a TSO. Default: the burst that
     /// `volumes recover` would choose.
     #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
     since: Option<String>,
     /// A time at or after the end of the burst. Of several bursts in the interval, the most likely accident is undone, and the others
-    /// are listed. Default: `latest`.
+    /// are listed. Default: now.
     #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
     until: Option<String>,
     /// Apply the plan.
@@ -76,6 +78,8 @@ pub struct Args {
     bucket: BucketArgs,
     #[command(flatten)]
     pub(super) past: PastArgs,
+    #[command(flatten)]
+    present: PresentArgs,
     #[command(flatten)]
     output: OutputArgs,
 }
@@ -153,8 +157,14 @@ pub async fn run(args: Args) -> Outcome {
         None => None,
     };
     let until = args.past.point(args.until.as_deref()).await?;
+    let mut source = args.past.source(until.clone()).await?;
+    if !args.revert {
+        source = args.present.catch_up(source).await?;
+    }
+    // Later work is searched up to the end of the archive.
+    source.when.point = None;
     let request = Request {
-        source: args.past.source(None).await?,
+        source,
         options: args.past.options(),
         volume: args.volume,
         path: args.path,

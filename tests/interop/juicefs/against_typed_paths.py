@@ -39,6 +39,16 @@ class TypedPaths(unittest.TestCase):
         """Runs `find` or `history`, and recovers with the arguments at the end of each line."""
         return [self.recover(*shlex.split(line)[-3:]) for line in self.volume.run("volumes", *args).stdout.splitlines()]
 
+    def test_a_relative_path_in_a_mount_never_changes_another_folder(self) -> None:
+        self.write({"team-a/reports/plan": "a"})
+        subdir = self.volume.mount(self.volume.volume.url, "subdir", "--subdir", "team-a").path
+        for folder in self.root / "team-a", subdir:
+            for typed, meant in (".", "/team-a"), ("reports", "/team-a/reports"):
+                for command in ("undo", typed, "--yes"), ("recover", typed, "--to", "."):
+                    done = subprocess.run(self.volume.command("volumes", *command), cwd=folder, capture_output=True, text=True, timeout=600)
+                    self.assertEqual(done.returncode, 2, done)
+                    self.assertIn(f"or {meant} if", done.stderr)
+
     def test_each_of_two_deleted_folders_with_one_path_is_recovered_by_its_line(self) -> None:
         first, second = {"a": "first", "b": "first", "c": "first"}, {"a": "second", "d": "second"}
         for files in first, second:

@@ -255,7 +255,7 @@ class Undo(WithTikv):
         return commits
 
     def tables(self, *arguments: object) -> list[Any]:
-        return [json.loads(line) for line in self.place.tikv_pitr("tables", *arguments, *self.source, "--json").splitlines()]
+        return [json.loads(line) for line in self.place.tikv_pitr("tables", *arguments, *self.source, "--wait=0s", "--json").splitlines()]
 
     def check(self, kind: str) -> None:
         program("tidb"), program("br")

@@ -112,7 +112,7 @@ class Judge:
             list(pool.map(check, items))
 
     def tables(self, *arguments: object) -> list[Any]:
-        command = [str(argument) for argument in (TARGET / "tikv-pitr", "tables", *arguments, *self.source, "--json")]
+        command = [str(argument) for argument in (TARGET / "tikv-pitr", "tables", *arguments, *self.source, "--wait=0s", "--json")]
         done = subprocess.run(command, capture_output=True, timeout=SECONDS)
         if done.returncode != 0:
             raise Failure(f"`tables {' '.join(map(str, arguments))}` ended with {done.returncode}: {(done.stdout or done.stderr).decode().strip()[-600:]}")

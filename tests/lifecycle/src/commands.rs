@@ -29,7 +29,7 @@ use serde_json::{Value, json};
 use crate::answers::{Judged, require_cause};
 use crate::copy::LogState;
 use crate::oracle::{Base, Oracle, Quality, Selection};
-use crate::steps::{Command, Step, Time};
+use crate::steps::{Command, Sealing, Step, Time};
 use crate::storage::{Kill, ModelStorage};
 use crate::{Bug, Invariant, Violation, World};
 
@@ -256,6 +256,20 @@ impl World {
                     holds::keep(&catalog::open(&storage).await?, &name, at).await?;
                     let held = self.model.holds.entry(name).or_insert(at);
                     *held = at.min(*held);
+                }
+                Command::KeepNow(name) => {
+                    let (name, now) = (format!("hold{name}"), self.tick());
+                    let archive = catalog::open(&storage).await?;
+                    let wait = async |at| {
+                        self.model.holds.insert(name.clone(), at);
+                        self.truncate(Keep::Daily(1), promised_from).await?;
+                        // An open transaction blocks the first one.
+                        for _ in 0..2 {
+                            Box::pin(self.flush(Sealing::AtOnce)).await;
+                        }
+                        Ok(())
+                    };
+                    Box::pin(holds::keep_ahead(&archive, &name, now, wait)).await?;
                 }
                 Command::Release(name) => {
                     let name = format!("hold{name}");

@@ -74,6 +74,8 @@ pub enum Command {
     KeepDailyAndSince(u8, Time),
     /// `keep`, with the number of the name.
     Keep(u8, Time),
+    /// `keep` without a time. While it waits, the log is flushed and retention runs.
+    KeepNow(u8),
     /// `release`.
     Release(u8),
     /// `keep --only`, with the number of the name.

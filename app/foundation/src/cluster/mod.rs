@@ -3,6 +3,7 @@
 
 pub mod advancer;
 pub mod counters;
+pub mod flush;
 pub mod gc_holds;
 pub mod pages;
 pub mod pause_key;

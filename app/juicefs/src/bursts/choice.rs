@@ -225,16 +225,13 @@ impl Choice {
         }
         if burst.may_continue {
             warnings.push(format!(
-                "the changes may continue after {}, the end of the search: make sure that their cause has stopped, and wait for the next flush of the log",
+                "the changes may continue after {}, the end of the search: make sure that their cause has stopped, and run the command again",
                 time::line(to)
             ));
         }
         warnings.extend(burst.pause_warning());
         if burst.is_routine {
-            warnings.push(
-                "only changes that look like ordinary work were found: after a recent accident, wait for the next flush of the log"
-                    .to_owned(),
-            );
+            warnings.push("only changes that look like ordinary work were found".to_owned());
         }
 
         let passed_over = found
@@ -337,12 +334,11 @@ fn nothing_lost(paths: &[VolumePath], period: [Ts; 2], has_gap: bool) -> Failure
     let effect = if has_gap {
         missing_before(period[0])
     } else {
-        "the accident has not reached the archive yet, or it happened earlier".to_owned()
+        "the accident happened elsewhere, or at another time".to_owned()
     };
     Failure::new(Code::KeyNotInLog, what)
         .effect(effect)
         .action(advice![
-            "after a recent accident, wait for the next flush of the log. ",
             command!["volumes history", "--bursts", Archive],
             " lists what happened in the whole volume"
         ])

@@ -100,9 +100,9 @@ fn nothing_deleted(log: &Differences, path: &VolumePath) -> Failure {
     let what = format!("nothing was deleted from {path} between {from} and {to}");
     Failure::new(Code::KeyNotInLog, what)
         .at(&log.data().plan().slices.uri)
-        .effect("the deletion has not reached the archive yet, or it happened earlier")
+        .effect("the deletion happened elsewhere, or at another time")
         .action(advice![
-            "after a recent deletion, wait for the next flush of the log; otherwise search from an earlier point in time. ",
+            "search from an earlier point in time. ",
             command!["volumes history", "--bursts", Archive],
             " also lists files that were overwritten or renamed"
         ])

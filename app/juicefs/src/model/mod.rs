@@ -9,13 +9,14 @@
 //! | [`objects`] | the objects that hold the contents of files |
 //! | [`lifetimes`] | when each path existed |
 //! | [`lookup`] | the stored path for a typed one |
+//! | [`mounts`] | where volumes are mounted on this machine |
 //! | [`spelling`] | names that differ only in their Unicode form |
 //! | [`saves`] | the versions of a file |
 
 pub mod forest;
 pub mod lifetimes;
 pub mod lookup;
-pub(crate) mod mounts;
+pub mod mounts;
 mod name_index;
 pub mod names;
 pub mod objects;
@@ -33,6 +34,16 @@ pub const RECOVERY_FOLDER: &str = ".tikv-pitr-recover";
 
 /// Deeper folders are taken for a loop.
 pub(crate) const MAX_DEPTH: usize = 10_000;
+
+/// Adds the likely cause to the message that a path was not found. The encoding cannot be guessed, because a name may be any bytes.
+pub(crate) fn with_encoding_hint(what: String, path: &VolumePath) -> String {
+    if str::from_utf8(path.as_bytes()).is_ok() {
+        return what;
+    }
+    format!(
+        "{what}. The path is not valid UTF-8: if it is in a legacy encoding, convert it, for example with `iconv -f GBK -t UTF-8`"
+    )
+}
 
 fn damaged(what: &str, inode: u64) -> Failure {
     let what = format!("the metadata of the volume is damaged: {what} of inode {inode}");

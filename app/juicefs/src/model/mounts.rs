@@ -45,7 +45,8 @@ pub(crate) async fn describe(setting: &[u8], local: &[&[u8]]) -> Option<Mount> {
     let setting = Setting::parse(setting).ok()?;
     let (mount, root) = in_table(table(), &setting.name, local)?;
     // Only the owner of a mount may read its configuration. Others have only the name of the volume.
-    let Some(config) = read_config(&mount).await else {
+    let point = mount.clone();
+    let Ok(Some(config)) = tokio::task::spawn_blocking(move || read_config(&point)).await else {
         return Some(Mount {
             point: mount,
             folder: root,
@@ -56,14 +57,28 @@ pub(crate) async fn describe(setting: &[u8], local: &[&[u8]]) -> Option<Mount> {
     if config["Format"]["UUID"] != *setting.uuid {
         return None;
     }
-    let subdir = config["Meta"]["Subdir"].as_str().unwrap_or_default();
-    let names = [path::split(subdir.as_bytes()), root.names()].concat();
     Some(Mount {
         point: mount,
-        folder: VolumePath::simplified(&names),
+        folder: VolumePath::simplified(&[subdir(&config), root.names()].concat()),
         is_verified: true,
         is_read_only: config["Meta"]["ReadOnly"] == true,
     })
+}
+
+/// Returns the folder that a local directory shows of any volume, or the root if it is in no mount of JuiceFS. It may block briefly.
+pub fn folder_at(dir: &Path) -> VolumePath {
+    let local = path::split(dir.as_os_str().as_bytes());
+    let Some(entry) = innermost(table(), &local).filter(|it| it.volume.is_some()) else {
+        return VolumePath::default();
+    };
+    let config = read_config(&entry.point).unwrap_or_default();
+    let inside = local[entry.point.names().len()..].to_vec();
+    VolumePath::simplified(&[subdir(&config), entry.root.names(), inside].concat())
+}
+
+fn subdir(config: &Value) -> Vec<&[u8]> {
+    let text = config["Meta"]["Subdir"].as_str().unwrap_or_default();
+    path::split(text.as_bytes())
 }
 
 /// Returns the mount points of all JuiceFS volumes.
@@ -109,10 +124,14 @@ fn parse(table: &[u8]) -> Vec<Entry> {
 
 /// Returns the innermost mount point above a local path, and what is bound to it, if that is a volume of this name.
 fn in_table(table: Vec<Entry>, name: &str, local: &[&[u8]]) -> Option<(VolumePath, VolumePath)> {
-    let entry = (table.into_iter())
-        .filter(|it| local.starts_with(&it.point.names()))
-        .max_by_key(|it| it.point.as_bytes().len())?;
+    let entry = innermost(table, local)?;
     (entry.volume? == name.as_bytes()).then_some((entry.point, entry.root))
+}
+
+fn innermost(table: Vec<Entry>, local: &[&[u8]]) -> Option<Entry> {
+    (table.into_iter())
+        .filter(|it| local.starts_with(&it.point.names()))
+        .max_by_key(|it| it.point.as_bytes().len())
 }
 
 /// The kernel writes some bytes as a backslash and three octal digits.
@@ -129,9 +148,9 @@ fn unescape(mut field: &[u8]) -> Vec<u8> {
     bytes
 }
 
-async fn read_config(mount: &VolumePath) -> Option<Value> {
+fn read_config(mount: &VolumePath) -> Option<Value> {
     let dir = Path::new(OsStr::from_bytes(mount.as_bytes())).to_owned();
-    let (sender, receiver) = tokio::sync::oneshot::channel();
+    let (sender, receiver) = std::sync::mpsc::channel();
     let read = move || {
         // The first name is that on a mount with `--prefix-internal`.
         let names = [".jfs.config", ".config"];
@@ -139,8 +158,7 @@ async fn read_config(mount: &VolumePath) -> Option<Value> {
     };
     // The runtime would wait for one of its own threads when the program ends.
     std::thread::Builder::new().spawn(read).ok()?;
-    let answer = tokio::time::timeout(MOUNT_TIMEOUT, receiver).await.ok()?;
-    serde_json::from_slice(&answer.ok().flatten()?).ok()
+    serde_json::from_slice(&receiver.recv_timeout(MOUNT_TIMEOUT).ok()??).ok()
 }
 
 #[cfg(test)]

@@ -209,9 +209,11 @@ impl<'a> Tree<'a> {
                 time::line(until)
             )
         };
-        Ok(Failure::new(Code::KeyNotInLog, what)
-            .effect("nothing was changed")
-            .action(Box::pin(self.advice_for(path, until)).await?))
+        Ok(
+            Failure::new(Code::KeyNotInLog, super::with_encoding_hint(what, path))
+                .effect("nothing was changed")
+                .action(Box::pin(self.advice_for(path, until)).await?),
+        )
     }
 
     /// Passes the names in a folder to `visit`, a page at a time, until that returns false.

@@ -76,7 +76,7 @@ impl Selection {
     }
 
     /// Whether any path, or the pattern alone, has no time of its own.
-    pub(super) fn needs_time(&self) -> bool {
+    pub fn needs_time(&self) -> bool {
         self.paths.is_empty() || self.without_time().next().is_some()
     }
 
@@ -367,7 +367,8 @@ impl Finder<'_> {
         }
         // The error of `resolve` would search for similar names, which is too slow for a long list.
         let Some(path) = self.first_known(meanings, at).await? else {
-            let what = format!("it did not exist at {}", time::line(at));
+            let absent = format!("it did not exist at {}", time::line(at));
+            let what = crate::model::with_encoding_hint(absent, &listed.shown());
             return Err(Failure::new(Code::KeyNotInLog, what));
         };
         self.resolve(path, at, LastLink::Keep).await

@@ -276,7 +276,6 @@ impl Search<'_> {
         Failure::new(Code::KeyNotInLog, what)
             .effect("nothing was changed")
             .action(advice![
-                "after a recent accident, wait for the next flush of the log. ",
                 command![
                     "volumes history",
                     "{typed} --bursts --volume {volume}",

@@ -20,7 +20,7 @@ pub struct NewState {
 
 impl NewState {
     /// Fails if its name is invalid, or already means something else.
-    pub(super) async fn check_name(&self, archive: &Archive, index: &Index) -> Result<(), Failure> {
+    pub async fn check_name(&self, archive: &Archive, index: &Index) -> Result<(), Failure> {
         let Some(Name { name, .. }) = &self.name else {
             return Ok(());
         };

@@ -6,6 +6,7 @@ use futures::TryStreamExt;
 use pitr_cluster::kv::complement;
 use pitr_failure::{Code, Failure, advice, command};
 use pitr_format::Ts;
+use pitr_foundation::cluster::flush;
 use pitr_foundation::time;
 use pitr_timeline::Timeline;
 use tokio::time::{sleep, timeout};
@@ -19,8 +20,6 @@ use crate::{Source, Standby, clients};
 /// The proof holds without it, but a client that is still running is more likely to be noticed.
 const MIN_IDLE: Duration = Duration::from_secs(5);
 const POLL: Duration = Duration::from_millis(500);
-/// A flush covers only what was resolved before it, so one may not be enough.
-const FLUSH_INTERVAL: Duration = Duration::from_secs(2);
 
 pub(super) fn lossy(reason: &str) -> Failure {
     refusal(
@@ -187,13 +186,6 @@ async fn wait_until_archived(
     at: Ts,
     limit: Duration,
 ) -> Result<(), Failure> {
-    let flushing = async {
-        while let (true, ()) = tokio::join!(origin.flush(), sleep(FLUSH_INTERVAL)) {}
-        tracing::warn!(
-            "this version of TiKV cannot flush on request, so the switch takes up to its `log-backup.max-flush-interval` (3 minutes by default)"
-        );
-        std::future::pending().await
-    };
     let archived = async {
         while standby.open(source).await?.info().log_max < Some(at) {
             sleep(POLL).await;
@@ -205,7 +197,7 @@ async fn wait_until_archived(
             biased;
             archived = archived => archived,
             stopped = wait_for_stopped_log(origin, state) => Err(stopped),
-            never = flushing => never,
+            never = flush::repeat(|| origin.flush()) => match never {},
         }
     };
     timeout(limit, waiting).await.unwrap_or_else(|_| {

@@ -5,13 +5,11 @@ use futures::future::{LocalBoxFuture, join_all};
 use pitr_archive::Archive;
 use pitr_cluster::kv::{LockMode, resolve_locks};
 use pitr_cluster::stores::StoreChannels;
-use pitr_coordinator::directory;
 use pitr_coordinator::store_counts::{COUNTERS, Counts, Readings, changes};
-use pitr_coordinator::task_coordinator::flush_now;
 use pitr_failure::Failure;
 use pitr_format::{EncodedRange, Ts};
 use pitr_foundation::cluster::task_state::StateOnStore;
-use pitr_foundation::cluster::{Cluster, members, tidb};
+use pitr_foundation::cluster::{Cluster, flush, members, tidb};
 use pitr_foundation::ranges::RawRange;
 use pitr_operations::preflight::own_log_backup::OwnLogs;
 use pitr_timeline::lineage::{self, Relation};
@@ -32,13 +30,7 @@ impl SourceCluster for Cluster {
     }
 
     async fn flush(&self) -> bool {
-        let stores = directory::endpoints(&self.pd, &self.etcd)
-            .await
-            .unwrap_or_default();
-        let flushes = stores
-            .iter()
-            .map(|store| flush_now(self.pd.security(), store));
-        !join_all(flushes).await.contains(&false)
+        flush::request(self).await
     }
 
     async fn why_log_is_stopped(&self, keys: &[RawRange]) -> Result<Option<String>, Failure> {

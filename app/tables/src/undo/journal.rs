@@ -8,6 +8,7 @@ use pitr_operations::past::scan::VersionSpan;
 use pitr_rows::keys::split_row_key;
 
 use super::Selection;
+use super::bounds::NearMisses;
 use super::unique_keys::UniqueKeys;
 use crate::Table;
 use crate::changes::spill::{Spill, damaged, pack, unpack};
@@ -51,6 +52,7 @@ pub(super) struct Journal {
     /// The position of the target of each physical id.
     positions: BTreeMap<i64, usize>,
     selection: Selection,
+    pub near_misses: NearMisses,
     /// The start of the selected transaction, once it is seen.
     seen_start: Option<Ts>,
     /// The row whose versions are arriving, and whether one of them is selected.
@@ -100,6 +102,7 @@ impl Edit {
 
 impl Collector for Journal {
     fn add(&mut self, version: &VersionSpan<'_>) -> Result<(), Failure> {
+        self.near_misses.add(self.selection, version.committed);
         if version.committed <= self.selection.period()[0] {
             return Ok(());
         }
@@ -151,6 +154,7 @@ impl Journal {
             targets,
             positions,
             selection,
+            near_misses: NearMisses::default(),
             seen_start: None,
             current: Default::default(),
             spill,

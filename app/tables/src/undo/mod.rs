@@ -6,12 +6,14 @@
 //! ```text
 //! scope.rs        which tables, and whether their definitions allow an undo
 //! journal.rs      collects each row before and after the period, and later changes
+//! bounds.rs       the transactions that the period just misses
 //! unique_keys.rs  the values of unique keys, by which rows depend on each other
 //! order.rs        finds the conflicts, and an order that violates no unique key
 //! statements.rs   the guarded statement for a row
 //! script.rs       the file: its session, its check of the definitions, its transactions and its count
 //! ```
 
+mod bounds;
 mod journal;
 mod order;
 mod scope;
@@ -135,7 +137,7 @@ pub async fn run(
         script.begin([since, until, period[1]], &edited, is_exact)?;
         let (counts, notes) = order::write(&journal, &mut script)?;
         if counts == Counts::default() {
-            return Err(nothing_to_undo([since, until]));
+            return Err(nothing_to_undo([since, until], &journal));
         }
         script.publish(&counts)?;
         Ok((journal, counts, notes))
@@ -143,6 +145,7 @@ pub async fn run(
     .await?;
     order::report_conflicts(&journal, report)?;
 
+    warnings.extend(journal.near_misses.warnings());
     warnings.extend(notes);
     warnings.extend(judgement.warnings);
     Ok(Written {
@@ -164,7 +167,7 @@ fn check_period([since, until]: [Ts; 2], [first, last]: [Ts; 2]) -> Result<(), F
         let last = time::line(last);
         (
             format!("the changes to undo end after the archive, which ends at {last}"),
-            "wait for the next flush of the log, and run the command again",
+            "specify an earlier end, or run the command again when the log has reached that time",
         )
     } else if until <= since {
         (
@@ -177,10 +180,11 @@ fn check_period([since, until]: [Ts; 2], [first, last]: [Ts; 2]) -> Result<(), F
     Err(Failure::new(Code::BadTime, what).action(action))
 }
 
-fn nothing_to_undo(period: [Ts; 2]) -> Failure {
+fn nothing_to_undo(period: [Ts; 2], journal: &Journal) -> Failure {
     let [since, until] = period.map(time::line);
     let what = format!("no row of these tables differs between {since} and {until}");
-    Failure::new(Code::NoChangedRows, what)
+    let parts = [vec![what], journal.near_misses.warnings()].concat();
+    Failure::new(Code::NoChangedRows, parts.join("; "))
 }
 
 #[cfg(test)]

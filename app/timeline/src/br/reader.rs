@@ -116,6 +116,11 @@ impl BrArchive {
         &self.timeline
     }
 
+    /// False if only a backup was opened.
+    pub fn has_log(&self) -> bool {
+        self.has_log
+    }
+
     /// The backups, in ascending order. There is at least one.
     pub fn backups(&self) -> &[Arc<TableBackup>] {
         &self.backups

@@ -7,21 +7,45 @@ use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
 use pitr_foundation::time::{self, Point};
 
-use super::{Index, State, Unit, choice, store};
+use super::{Index, Period, State, Unit, choice, store};
 use crate::holds;
 
 pub use crate::holds::is_name;
 
-/// Returns the time of a pin, else of the state that a user has given this name, else of the state of this period.
+/// Returns the time of a pin, else of the state that a user has given this name, else of this period.
 pub async fn resolve(archive: &Archive, name: &str) -> Result<Option<Ts>, Failure> {
     let pins = holds::list(archive).await?;
     if let Some(pin) = pins.iter().find(|pin| pin.name == name) {
         return Ok(Some(pin.at.ts()));
     }
-    resolve_state(archive, name).await
+    match resolve_state(archive, name).await? {
+        None if is_reserved(name) => resolve_in_log(archive, name).await,
+        found => Ok(found),
+    }
 }
 
-/// Like [`resolve`], but ignores pins.
+/// A period gets its state only when its log expires. Until then, its name means its last second in the log.
+async fn resolve_in_log(archive: &Archive, name: &str) -> Result<Option<Ts>, Failure> {
+    let zone = store::read(archive.storage()).await?.policy.zone()?;
+    let info = &archive.info;
+    let (start, end) = (info.log_min(), info.log_max.unwrap_or_default());
+    let periods = |unit| {
+        let first = Period::containing(unit, start, &zone);
+        std::iter::successors(first, |it| it.next(&zone)).take_while(|it| it.start <= end)
+    };
+    let mut all = Unit::ALL.into_iter().flat_map(periods);
+    match all.find(|it| it.name() == name).map(|it| it.last_second()) {
+        Some(at) if at > end => {
+            let (at, end) = (time::line(at), time::line(end));
+            let what = format!("`{name}` means {at}, but the archive ends at {end}");
+            Err(Failure::new(Code::BadTime, what)
+                .action("specify a period that has ended, or `latest`"))
+        }
+        found => Ok(found.filter(|at| *at >= start)),
+    }
+}
+
+/// Like [`resolve`], but only among the states.
 pub async fn resolve_state(archive: &Archive, name: &str) -> Result<Option<Ts>, Failure> {
     let index = store::read(archive.storage()).await?;
     let states = index.states.iter().zip(as_oldest(archive, &index));
@@ -70,7 +94,7 @@ pub fn of(state: &State) -> Vec<String> {
     given.chain(periods).collect()
 }
 
-/// Returns all names that [`resolve`] accepts: those of pins, and then those of states, newest first.
+/// Returns the names of pins, and then those of states, newest first.
 pub async fn all(archive: &Archive) -> Result<Vec<String>, Failure> {
     let pins = holds::list(archive).await?;
     let index = store::read(archive.storage()).await?;
@@ -86,13 +110,17 @@ pub async fn all(archive: &Archive) -> Result<Vec<String>, Failure> {
     Ok(names)
 }
 
+/// Whether commands read a name as a point in time, and never look it up.
+pub fn is_time(name: &str) -> bool {
+    // The start of an interval may be a day.
+    ["today", "yesterday"].contains(&name.to_lowercase().as_str()) || Point::parse(name).is_ok()
+}
+
 /// Fails unless a user may give this name to a state.
 pub fn check_new(name: &str) -> Result<(), Failure> {
-    // The start of an interval may be a day.
-    let is_day = ["today", "yesterday"].contains(&name.to_lowercase().as_str());
     let why = if !is_name(name) {
         holds::name_rule()
-    } else if is_day || Point::parse(name).is_ok() {
+    } else if is_time(name) {
         "it is a point in time".to_owned()
     } else if is_reserved(name) {
         "names that begin with `weekly-`, `monthly-` or `yearly-` are those of periods".to_owned()

@@ -1,11 +1,13 @@
 //! Flags and output that the verbs of `tables` share.
 
 use pitr_failure::{Advice, Failure};
+use pitr_foundation::time::Point;
 use pitr_tables::{Catalog, Since, Source};
 use pitr_timeline::When;
 
 use crate::cli::output;
 use crate::cli::past_args::PastArgs;
+use crate::cli::present_args::PresentArgs;
 
 /// How many statements a listing reads at a time.
 pub(super) const STATEMENTS_PER_READ: usize = 256;
@@ -17,15 +19,21 @@ pub(super) struct Interval {
     /// restorable time.
     #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
     pub since: Option<String>,
-    /// End of the period. Default: `latest`.
+    /// End of the period. Default: now.
     #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
     pub until: Option<String>,
+    #[command(flatten)]
+    pub present: PresentArgs,
 }
 
 /// Reads the catalog at a point in time, or without one in the whole archive.
-pub(super) async fn catalog_at(past: &PastArgs, at: Option<&str>) -> Result<Catalog, Failure> {
+pub(super) async fn catalog_at(
+    past: &PastArgs,
+    present: &PresentArgs,
+    at: Option<&str>,
+) -> Result<Catalog, Failure> {
     let since = at.map_or(Since::Earliest, |_| Since::End);
-    catalog(past, since, at).await
+    catalog(past, present, since, past.point(at).await?).await
 }
 
 /// Reads the catalog in a period.
@@ -34,22 +42,27 @@ pub(super) async fn catalog_in(past: &PastArgs, interval: &Interval) -> Result<C
         Some(since) => Since::At(past.start_point(since).await?),
         None => Since::Earliest,
     };
-    catalog(past, since, interval.until.as_deref()).await
+    let until = past.point(interval.until.as_deref()).await?;
+    catalog(past, &interval.present, since, until).await
 }
 
-/// Reads the catalog, and prints its warnings.
+/// Waits for the changes up to `until`, reads the catalog, and prints its warnings.
 pub(super) async fn catalog(
     past: &PastArgs,
+    present: &PresentArgs,
     since: Since,
-    until: Option<&str>,
+    until: Option<Point>,
 ) -> Result<Catalog, Failure> {
-    let until = past.point(until).await?;
     let source = match past.br_archive().await? {
-        Some(archive) => Source::Br {
-            archive: Box::new(archive),
-            when: When::given(until),
-        },
-        None => past.source(until).await?.into(),
+        Some(mut archive) => {
+            let (log, when) = (archive.timeline().archive(), When::given(until));
+            if archive.has_log() && Box::pin(present.wait_or_warn(log, &when)).await? {
+                archive = past.br_archive().await?.unwrap_or(archive);
+            }
+            let archive = Box::new(archive);
+            Source::Br { archive, when }
+        }
+        None => present.catch_up(past.source(until).await?).await?.into(),
     };
     let catalog = Box::pin(Catalog::read(source, since, &past.options())).await?;
     warn(catalog.warnings());

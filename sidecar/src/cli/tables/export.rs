@@ -18,6 +18,7 @@ use super::args::{catalog_at, one_line, warn};
 use crate::cli::args::OutputArgs;
 use crate::cli::output::Lines;
 use crate::cli::past_args::PastArgs;
+use crate::cli::present_args::PresentArgs;
 use crate::cli::{Outcome, output, progress};
 
 const EXAMPLES: &str = "\
@@ -41,7 +42,7 @@ pub struct Args {
     #[arg(long, value_name = "DIR")]
     to: PathBuf,
     /// Point in time: a date and time (`2026-11-22 09:10:28`, local unless it has an offset), `20:48`, `-10m`, Unix time, a TSO, or the
-    /// name of a pin or a long-term state. Default: just before the last DROP or TRUNCATE of this name, and otherwise the latest time.
+    /// name of a pin or a long-term state. Default: just before the last DROP or TRUNCATE of this name, and otherwise now.
     #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
     at: Option<String>,
     /// Format of the data files.
@@ -49,6 +50,8 @@ pub struct Args {
     format: Format,
     #[command(flatten)]
     pub(super) past: PastArgs,
+    #[command(flatten)]
+    present: PresentArgs,
     #[command(flatten)]
     output: OutputArgs,
 }
@@ -111,7 +114,7 @@ pub(in crate::cli) struct Total {
 
 /// Runs the verb.
 pub async fn run(args: Args) -> Outcome {
-    let catalog = catalog_at(&args.past, args.at.as_deref()).await?;
+    let catalog = catalog_at(&args.past, &args.present, args.at.as_deref()).await?;
     let selected = catalog.select(&args.name).await?;
     if let Some(note) = &selected.note {
         output::say(&format!("note: {}", one_line(note)));

@@ -22,7 +22,8 @@ Examples:
   tikv-pitr tables history shop.orders --row 4711 -s s3://BUCKET/prod
 
 Transactions are listed largest first, and the versions of a row newest first. Each line begins with
-the TSO of the commit, which `tables undo --transaction` accepts. TIMESTAMP values are in UTC.";
+the TSO of the commit, which `tables undo --transaction` accepts, and ends with the bounds of a
+period that includes it. TIMESTAMP values are in UTC.";
 
 /// Arguments of `tables history`.
 #[derive(Debug, clap::Args)]
@@ -54,6 +55,8 @@ pub(in crate::cli) enum Line {
     Transaction {
         /// When it was committed.
         committed: time::Shown,
+        /// The last point in time before it: the `--since` of a period that includes it.
+        before: time::Shown,
         /// When it began.
         started: time::Shown,
         /// The number of inserted rows.
@@ -92,6 +95,7 @@ pub async fn run(args: Args) -> Outcome {
         let listing = Box::pin(changes::transactions(&catalog, name, limit, &options)).await?;
         print(&args, &catalog, listing, |it| Line::Transaction {
             committed: time::show(it.committed),
+            before: time::show(it.committed.prev()),
             started: time::show(it.started),
             inserted: it.inserted,
             updated: it.updated,
@@ -153,6 +157,12 @@ impl fmt::Display for Columns {
     }
 }
 
+/// The printed TSO and time would each exclude the commit at one end of a period.
+fn bounds(committed: &time::Shown) -> String {
+    let at = committed.ts();
+    format!("  --since {} --until {at}", at.prev())
+}
+
 impl fmt::Display for Line {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -162,10 +172,14 @@ impl fmt::Display for Line {
                 inserted,
                 updated,
                 deleted,
+                ..
             } => write!(
                 f,
-                "{} {}  {inserted} inserted, {updated} updated, {deleted} deleted  (started at {})",
-                committed.tso, committed.local, started.tso
+                "{} {}  {inserted} inserted, {updated} updated, {deleted} deleted  (started at {}){}",
+                committed.tso,
+                committed.local,
+                started.tso,
+                bounds(committed)
             ),
             Line::Version {
                 committed,
@@ -173,8 +187,14 @@ impl fmt::Display for Line {
                 values,
             } => write!(
                 f,
-                "{} {}  {change:<7}  {values}",
-                committed.tso, committed.local
+                "{} {}  {change:<7}  {values}{}",
+                committed.tso,
+                committed.local,
+                if *change == "initial" {
+                    String::new()
+                } else {
+                    bounds(committed)
+                }
             ),
         }
     }

@@ -81,7 +81,7 @@ pub(in crate::cli) struct Line {
 /// Runs the command.
 pub async fn run(args: Args) -> Outcome {
     let catalog = match &args.at {
-        Some(at) => catalog_at(&args.past, Some(at)).await?,
+        Some(at) => catalog_at(&args.past, &args.interval.present, Some(at)).await?,
         None => catalog_in(&args.past, &args.interval).await?,
     };
     if let Some(note) = catalog.list_note() {

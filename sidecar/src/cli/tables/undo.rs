@@ -18,6 +18,7 @@ use crate::cli::Outcome;
 use crate::cli::args::OutputArgs;
 use crate::cli::output::Lines;
 use crate::cli::past_args::PastArgs;
+use crate::cli::present_args::PresentArgs;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -45,11 +46,13 @@ pub struct Args {
     /// Undo all changes after this time: a date and time, `20:48`, `-10m`, Unix time, a TSO, or the name of a pin.
     #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
     since: Option<String>,
-    /// Keep the changes after this time. Default: `latest`, so that valid changes since `--since` are undone too.
+    /// Keep the changes after this time. Default: now, so that valid changes since `--since` are undone too.
     #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
     until: Option<String>,
     #[command(flatten)]
     pub(super) past: PastArgs,
+    #[command(flatten)]
+    present: PresentArgs,
     #[command(flatten)]
     output: OutputArgs,
 }
@@ -111,8 +114,9 @@ pub async fn run(args: Args) -> Outcome {
         }
     };
     let until = past.point(args.until.as_deref()).await?;
-    // Conflicts are found up to the end of the archive.
-    let catalog = catalog(past, Since::At(Point::Tso(since)), None).await?;
+    // Conflicts are found up to the present, also after `--until`.
+    let end = until.clone().filter(|point| *point == Point::Latest);
+    let catalog = catalog(past, &args.present, Since::At(Point::Tso(since)), end).await?;
     let latest = Some(catalog.period()[1]);
     let until = until.unwrap_or(Point::Latest).resolve(now, latest)?;
     let request = Request {

@@ -53,6 +53,24 @@ fn a_resumed_snapshot_is_not_used_for_times_before_its_range_delete() {
 }
 
 #[test]
+fn retention_keeps_a_time_that_was_pinned_before_its_flush() {
+    assert_holds(&[
+        Snapshot,
+        Flush,
+        Days(2),
+        Snapshot,
+        Flush,
+        Write(1),
+        Run(KeepNow(0)),
+        Write(1),
+        Days(2),
+        Snapshot,
+        Flush,
+        Run(KeepDaily(1)),
+    ]);
+}
+
+#[test]
 fn retention_keeps_a_pinned_time_exact() {
     assert_holds(&[
         Snapshot,

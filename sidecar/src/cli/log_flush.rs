@@ -1,0 +1,100 @@
+//! `log flush`: returns when the archive has everything that was committed before the call.
+
+use pitr_failure::{Code, Exit, Failure};
+use pitr_foundation::cluster::Cluster;
+use pitr_foundation::storage::open_task;
+use pitr_foundation::storage_url::environment;
+use pitr_foundation::{StorageUrl, time};
+use pitr_operations::log::find_task;
+use pitr_storage::SharedStorage;
+use pitr_timeline::catalog;
+use pitr_timeline::present::Present;
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use super::Outcome;
+use super::args::{OutputArgs, PdArgs};
+use super::present_args::WaitArgs;
+
+const EXAMPLES: &str = "\
+Examples:
+  tikv-pitr log flush -u PD:2379
+  tikv-pitr log flush --wait 30s -u PD:2379 -s s3://BUCKET/prod
+
+This asks the stores to flush, and reads the archive until it covers the time of the call. The exit
+code is 75 if the log is paused, or does not get there in time.";
+
+/// Arguments of `log flush`.
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub struct Args {
+    #[command(flatten)]
+    pd: PdArgs,
+    /// Wait only for this task. Default: all tasks.
+    #[arg(long, value_name = "NAME")]
+    task_name: Option<String>,
+    /// Wait only for the archive at this URL. Default: the storage of each task.
+    #[arg(short = 's', long, value_name = "URL", conflicts_with = "task_name")]
+    storage: Option<StorageUrl>,
+    #[command(flatten)]
+    limit: WaitArgs,
+    #[command(flatten)]
+    output: OutputArgs,
+}
+
+/// The result of a flush.
+#[derive(Debug, Serialize, JsonSchema)]
+pub(super) struct Report {
+    /// The time of the call, which each archive now covers.
+    at: time::Shown,
+    /// The archives.
+    archives: Vec<Flushed>,
+}
+
+/// An archive that covers the time of the call.
+#[derive(Debug, Serialize, JsonSchema)]
+struct Flushed {
+    /// Its URL, without credentials.
+    storage: String,
+    /// The end of its log.
+    checkpoint: time::Shown,
+}
+
+/// Runs the command.
+pub async fn run(args: Args) -> Outcome {
+    let cluster = args.pd.connect().await?;
+    let (at, limit) = (cluster.now().await?, args.limit.max_wait);
+    let mut archives = Vec::new();
+    for storage in storages(&args, &cluster).await? {
+        let archive = catalog::open(&storage).await?;
+        let present = Present::of_cluster(&archive, &cluster).await?;
+        archives.push(Flushed {
+            storage: storage.uri(),
+            checkpoint: time::show(present.wait(at, limit).await?),
+        });
+    }
+
+    let at = time::show(at);
+    let report = Report { at, archives };
+    args.output.show(&report, || {
+        let line = |it: &Flushed| format!("{} has the log up to {}", it.storage, it.checkpoint);
+        Vec::from_iter(report.archives.iter().map(line)).join("\n")
+    })?;
+    Ok(Exit::Ok)
+}
+
+async fn storages(args: &Args, cluster: &Cluster) -> Result<Vec<SharedStorage>, Failure> {
+    let tasks = match (&args.storage, &args.task_name) {
+        (Some(url), _) => return Ok(vec![url.open_existing()?]),
+        (None, Some(name)) => vec![find_task(cluster, name).await?],
+        (None, None) => cluster.tasks.list().await?.0,
+    };
+    if tasks.is_empty() {
+        let what = "the cluster has no log task";
+        return Err(Failure::new(Code::TaskNotFound, what));
+    }
+    tasks
+        .iter()
+        .map(|task| Ok(open_task(&task.info, &environment())?))
+        .collect()
+}
