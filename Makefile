@@ -13,7 +13,7 @@ FRESH_SEED := $(shell date +%s)
 RELEASE_CARGO = rocksdb=$${ROCKSDB_LIB_DIR:-$$(scripts/rocksdb --library)} && ROCKSDB_LIB_DIR=$$rocksdb cargo
 BENCHMARK = PITR_PROFILE=release PYTHONPATH=tests $(PITR_VENV)/bin/python -m interop.benchmarks
 
-.PHONY: setup build bench-build package release release-check test test-slow embedded libraries lint demo screenshot playground soak bench bench-cluster bench-scale bench-day bench-history bench-volume bench-br bench-standby bench-polling bench-empty-range sim fuzz interop interop-build chaos
+.PHONY: setup build bench-build package release release-check test test-slow embedded libraries lint demo screenshot playground soak bench bench-cluster bench-scale bench-day bench-recovery-point bench-history bench-volume bench-br bench-standby bench-polling bench-empty-range sim fuzz interop interop-build chaos
 
 setup:
 	@scripts/setup
@@ -129,6 +129,11 @@ bench-scale: bench-build
 # What a day of `serve` stores, writes, reads and computes, and how processes share its jobs; FLAGS=--help lists the options.
 bench-day: bench-build
 	$(BENCHMARK).daily_cost $(FLAGS)
+
+# The lag with default settings, and what a kill of everything loses, on the tikv-server in TIKV_SERVER; FLAGS=--help lists the options.
+bench-recovery-point: bench-build
+	scripts/interop build pd minio client-go
+	$(BENCHMARK).recovery_point $(FLAGS)
 
 # Restores behind 1, 10 and 100 days of changes; PITR_HISTORY_MB is the size of the data.
 bench-history: bench-build

@@ -53,6 +53,7 @@ def run(place, args, cluster=Cluster):
     source = cluster(place, "source", args.real_pd).start()
     archive = place.path("archive")
     sidecar = Sidecar(place, source, f"local://{archive}")
+    sidecar.use_defaults()
     sidecar.log_start()
     sidecar.start()
     sidecar.wait_running()

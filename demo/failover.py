@@ -41,6 +41,7 @@ def main() -> int:
 def run(place: Workplace, files: int, real_pd: bool) -> None:
     source, archive = Cluster(place, "source", real_pd).start(), f"local://{place.path('archive')}"
     sidecar = Sidecar(place, source, archive)
+    sidecar.use_defaults()
     sidecar.log_start()
     sidecar.start()
     sidecar.wait_running()

@@ -86,7 +86,7 @@ SECTIONS = {
         Metric("tikv_pitr_archive_monthly_bytes", "gauge", "bytes", ("task",), "projected growth of the log in 30 days, based on the last day"),
         Metric(
             "tikv_pitr_archive_monthly_write_requests", "gauge", "requests", ("task",),
-            "projected write requests to the archive in 30 days, based on the last day",
+            "projected writes and listings of the archive in 30 days, based on the last day",
         ),
         Metric(
             "tikv_pitr_archive_losses", "gauge", "losses", ("task",),

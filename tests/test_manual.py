@@ -263,7 +263,7 @@ class Guides(ManualTest):
         """Starts `serve` as a sidecar, because the playground has no log backup of its own."""
         status = free_address()
         store = "" if "--store-address" in command else f"--store-address {cluster.store}"
-        self.shell.start(f"{substitute(command, values)} {store} --status-addr {status} --set log-backup.max-flush-interval=1s", status)
+        self.shell.start(f"{substitute(command, values)} {store} --status-addr {status}", status)
 
 
 class Pages(unittest.TestCase):

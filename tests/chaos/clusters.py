@@ -73,6 +73,7 @@ class TikvSource(Source):
     def __init__(self, place: Workplace, settings: Settings) -> None:
         super().__init__(TikvFleet(place, REPLICAS))
         self.place, self.own_log_backup = place, settings.mode == BUILTIN
+        self.has_default_interval = settings.flushes == "default"
         self.servers: dict[int, SmallTikv] = {}
 
     def start_stores(self) -> None:
@@ -81,6 +82,8 @@ class TikvSource(Source):
 
     def add_store(self) -> int:
         server = SmallTikv(self.place, f"tikv-{len(self.servers)}", self.pd, self.own_log_backup)
+        if self.has_default_interval:
+            server.use_default_flush_interval()
         server.start()
         store: int = next(entry["store"]["id"] for entry in self.ask_pd("stores")["stores"] if entry["store"]["address"] == server.store)
         self.servers[store], self.stores[store] = server, server.store

@@ -22,7 +22,7 @@ class Deployment:
         self.storage = Minio(place)
         self.source = TikvSource(place, settings) if settings.real_tikv else PlaygroundSource(place, settings)
         self.client = Client(place, self.source.pd, settings)
-        self.product = Product(place, self.source.pd, self.storage, settings)
+        self.product = Product(place, self.source.pd, self.storage.url, settings)
         self.offers, self.copy_offers = Offers(), Offers()
         self.status: dict[str, Any] = {}
         # The points in time at which the audit has confirmed the log, and those at which `verify live` has.

@@ -4,13 +4,13 @@ import json
 import secrets
 import signal
 import subprocess
+from collections.abc import Callable
 from typing import Any
 
 from chaos.settings import BUILTIN, PROGRESS_SECONDS, Settings
 from harness.ports import free_port
 from harness.workplace import Failure, Workplace, end, say
 from interop.launchers.kms import Kms
-from interop.launchers.storages import Minio
 
 NOT_PROTECTED, TEMPORARY_FAILURE = 21, 75
 # Stands for the store ID of the one `serve` of a cluster that writes its own log.
@@ -22,10 +22,10 @@ class ServeExited(Failure):
 
 
 class Product:
-    def __init__(self, place: Workplace, pd: str, storage: Minio, settings: Settings) -> None:
+    def __init__(self, place: Workplace, pd: str, url_of: Callable[[str], str], settings: Settings) -> None:
         self.place, self.pd, self.settings = place, pd, settings
-        self.archive: str = storage.url("prod")
-        self.copy: str | None = storage.url("second") if settings.copy == "on" else None
+        self.archive: str = url_of("prod")
+        self.copy: str | None = url_of("second") if settings.copy == "on" else None
         self.key_flags: list[str] = []
         self.serves: dict[int, subprocess.Popen[bytes]] = {}
         self.status_ports: dict[int, int] = {}
@@ -46,7 +46,7 @@ class Product:
     def start_serves(self, stores: dict[int, str]) -> None:
         """Starts those that these stores need and that do not run."""
         if self.settings.mode == BUILTIN:
-            needed = {COORDINATOR: ["--set", "lock-standstill=20s"]}
+            needed = {COORDINATOR: ["--set", "lock-standstill=20s"] if self.settings.flushes == "fixed" else []}
         else:
             needed = {store: ["--store-address", address] for store, address in stores.items()}
         for store in sorted(needed.keys() - self.serves.keys()):
@@ -58,9 +58,15 @@ class Product:
     def serve_flags(self) -> list[str]:
         flags = ["-u", self.pd, "-s", self.archive, *self.key_flags]
         # Only intervals differ from the defaults, so that a run of minutes has many flushes and several snapshots.
-        intervals = {"log-backup.max-flush-interval": self.settings.flush_seconds, "snapshot-interval": 180, "claim-renewal": 10}
+        intervals = {"snapshot-interval": 180, "claim-renewal": 10}
         if self.settings.retention == "on":
             flags += ["--retention", "1h"]
+        elif self.settings.flushes == "default":
+            flags += ["--retention", "7d"]
+        if self.settings.flushes == "fixed":
+            intervals["log-backup.max-flush-interval"] = self.settings.flush_seconds
+        elif self.copy:
+            flags += ["--copy-retention", "7d"]
         if self.copy:
             flags += ["--copy-to", self.copy]
             intervals["copy.interval"] = 15

@@ -10,6 +10,7 @@ VARIED = {
     "retention": ("off", "on"),
     "copy": ("off", "on"),
     "existing_keys": ("none", "some", "all"),
+    "flushes": ("fixed", "default"),
 }
 # Only ends a wait that would never end: a busy machine must not reach it.
 PROGRESS_SECONDS = 900
@@ -29,9 +30,13 @@ class Settings:
     retention: str
     copy: str
     existing_keys: str
+    # "default" sets no flush interval in `serve` or TiKV, so the coordinator requests the flushes.
+    flushes: str = "fixed"
 
     @property
     def flush_seconds(self) -> int:
+        if self.flushes == "default":
+            return 5
         # TiKV accepts no shorter interval for its own log.
         return 10 if self.mode == BUILTIN else 5 if self.real_tikv else 2
 

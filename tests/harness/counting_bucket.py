@@ -49,7 +49,8 @@ class CountingBucket(http.server.ThreadingHTTPServer):
         self.lock = threading.Lock()
         self.objects: dict[str, Object] = {}
         self.uploads: dict[str, dict[int, bytes]] = {}
-        # "requests", and the bytes that are "read" and "written", each followed by " data" or " metadata".
+        # "requests", and the bytes that are "read" and "written", each followed by " data" or " metadata". Also "writes and listings",
+        # which have the higher price, and "checkpoints" that were written.
         self.counts: collections.Counter[str] = collections.Counter()
         # Process ids by name. They all get the same URL from PD, so only their sockets tell them apart.
         self.clients: dict[str, int] = {}
@@ -60,7 +61,7 @@ class CountingBucket(http.server.ThreadingHTTPServer):
         self.busy_until: dict[str, float] = {}
         # The total size beyond which writes fail.
         self.quota: int | None = None
-        self.refuses_snapshots = False
+        self.refuses_snapshots = self.refuses_writes = False
         # The clients whose reads of snapshot files hang, and those that have met this.
         self.held: set[str] = set()
         self.waiting: set[str] = set()
@@ -135,6 +136,8 @@ class Handler(http.server.BaseHTTPRequestHandler):
             bucket.hold(self.client)
         with bucket.lock:
             bucket.counts.update({f"requests {kind_of(key)}": 1, f"written {kind_of(key)}": length})
+            bucket.counts["writes and listings"] += self.command == "PUT" or "list-type" in url.query or (self.command == "POST" and bool(key))
+            bucket.counts["checkpoints"] += self.command == "PUT" and key.endswith(".ts")
             response = self.respond(key, dict(urllib.parse.parse_qsl(url.query, keep_blank_values=True)), body)
 
         self.send_response(response.status)
@@ -195,6 +198,8 @@ class Handler(http.server.BaseHTTPRequestHandler):
         if (current and "if-none-match" in self.headers) or self.headers.get("if-match", etag) != etag:
             return error(412, "PreconditionFailed")
         if self.server.refuses_snapshots and key.startswith("archive/bases/") and key.endswith(".sst"):
+            return error(403, "AccessDenied")
+        if self.server.refuses_writes:
             return error(403, "AccessDenied")
         if self.server.quota is not None and sum(len(it.data) for it in self.server.objects.values()) + len(data) > self.server.quota:
             return error(507, "XMinioStorageFull")

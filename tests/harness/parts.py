@@ -114,6 +114,11 @@ class Sidecar:
             f'[log-backup]\nmax-flush-interval = "{flush_interval}"\n'
         )
 
+    def use_defaults(self) -> None:
+        """Protects the archive as the command of the README does."""
+        base = self.config.read_text().partition("[log-backup]")[0]
+        self.config.write_text(f'{base}retention = "7d"\n\n[storage]\nurl = "{self.archive}"\n')
+
     def log_start(self):
         self.place.tikv_pitr(
             "log", "start", "-u", self.cluster.pd, "--task-name", "demo",

@@ -101,6 +101,11 @@ pub trait Host: SourceCluster {
         None
     }
 
+    /// The time between two flushes, if the coordinator requests them.
+    fn requested_flush_seconds(&self) -> Option<u64> {
+        None
+    }
+
     /// The least size of the keys and values of a part.
     fn min_part_bytes(&self) -> u64 {
         key_parts::MIN_BYTES
@@ -170,7 +175,8 @@ where
     .await
 }
 
-pub(crate) async fn read_catalog(host: &impl Host) -> Result<Catalog, Failure> {
+/// Reads the catalog of the task's archive.
+pub async fn read_catalog(host: &impl Host) -> Result<Catalog, Failure> {
     let storage = host.open_archive()?;
     Ok(
         pitr_archive::catalog::read(storage.as_ref(), &SystemClock::new())

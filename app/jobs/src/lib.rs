@@ -32,7 +32,7 @@ pub use audit::Audit;
 pub use br_backups::BrBackups;
 pub use completeness::Completeness;
 pub use derived_snapshots::DerivedSnapshots;
-pub use host::{Host, Load, SourceCluster, Workspace};
+pub use host::{Host, Load, SourceCluster, Workspace, read_catalog};
 pub use index::Index;
 pub use job::{Job, backoff};
 pub use key_ring::KeyRingJob;

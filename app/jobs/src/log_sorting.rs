@@ -61,13 +61,20 @@ impl Flushes {
 
     /// Those that no sidecar has sorted.
     pub fn of_coordinator(source: Source) -> Self {
-        let age = match source {
-            Source::Cdc => LEFT_AGE,
-            Source::Builtin | Source::Embedded => AGE,
-        };
+        match source {
+            Source::Cdc => Flushes {
+                age: LEFT_AGE,
+                ..Flushes::of_all_stores()
+            },
+            Source::Builtin | Source::Embedded => Flushes::of_all_stores(),
+        }
+    }
+
+    /// Those of all stores, if no sidecar sorts.
+    pub fn of_all_stores() -> Self {
         Flushes {
             stores: None,
-            age,
+            age: AGE,
             own: None,
         }
     }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use pitr_authority::{AuthorityError, archive_identity};
-use pitr_failure::Failure;
+use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
 use pitr_format::catalog::Catalog;
 use pitr_foundation::time;
@@ -140,16 +140,28 @@ impl<H: Host> Job<H> for RetentionJob {
         if let Some(folder) = expired.unread.take().filter(|_| !waits) {
             let (damage, began) = read_snapshot(host, NAME, &folder).await?;
             require_intact(damage, &storage.uri())?;
-            // Otherwise the next run reads it from the start.
-            if time::lag(now, began) < MAX_READ_AGE {
-                expiry.intact = Some(vec![(folder, Duration::ZERO)]);
-                expired = self.expire(host, expiry).await?;
-            }
+            require_recent(time::lag(now, began), &folder)?;
+            expiry.intact = Some(vec![(folder, Duration::ZERO)]);
+            expired = self.expire(host, expiry).await?;
         }
         self.deleted_before = expired.deleted_before;
         self.pause = MAX_INTERVAL.min(self.period / RUNS_PER_PERIOD);
         Ok(())
     }
+}
+
+/// The next run reads the snapshot from the start. If that is always interrupted, `status` has to show why the storage grows.
+fn require_recent(age: Duration, folder: &str) -> Result<(), Failure> {
+    if age < MAX_READ_AGE {
+        return Ok(());
+    }
+    Err(Failure::new(
+        Code::NotReady,
+        "the check of the snapshot that replaces expired data was resumed after more than two days",
+    )
+    .at(folder)
+    .effect("nothing was deleted, and the check starts again")
+    .action("if this repeats, raise `job-cpu-limit`, or restart `serve` less often"))
 }
 
 /// Returns the folders of the snapshots that an audit has found intact, and how long ago that ended.
@@ -166,6 +178,15 @@ mod tests {
     use pitr_format::catalog::upkeep::Reading;
 
     use super::*;
+
+    #[test]
+    fn a_read_that_is_too_old_fails_the_job() {
+        assert!(require_recent(MAX_READ_AGE / 2, "bases/7/").is_ok());
+        assert_eq!(
+            require_recent(MAX_READ_AGE, "bases/7/").unwrap_err().place,
+            "bases/7/"
+        );
+    }
 
     #[test]
     fn an_audit_that_was_resumed_after_days_is_no_proof() {

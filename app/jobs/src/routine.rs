@@ -38,7 +38,7 @@ pub struct Routine {
 
 impl Routine {
     /// Returns the intervals for an archive.
-    pub(crate) fn cadence(&self, catalog: &Catalog) -> Cadence {
+    pub fn cadence(&self, catalog: &Catalog) -> Cadence {
         let by_need = self.is_by_need(catalog);
         let checks = !self.verify_interval.is_zero();
         Cadence {
@@ -54,6 +54,7 @@ impl Routine {
             rotates: by_need && checks,
             // An upgrade must not begin to read years of snapshots every week.
             reads_back: checks && (by_need || self.retention.is_some()),
+            ..Cadence::default()
         }
     }
 

@@ -165,6 +165,7 @@ impl Snapshots {
         if self.times.interval.is_zero() {
             cadence.snapshot_seconds = self.times.scheduled_interval().unwrap_or_default();
         }
+        cadence.flush_seconds = host.requested_flush_seconds().unwrap_or_default();
         let change = move |catalog: &mut Catalog| catalog.upkeep.cadence = Some(cadence);
         if catalog.start.is_some()
             && catalog.upkeep.cadence != Some(cadence)

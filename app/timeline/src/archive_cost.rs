@@ -9,10 +9,13 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use pitr_archive::Archive;
 use pitr_archive::open::ArchiveInfo;
 use pitr_failure::Failure;
 use pitr_format::Ts;
-use pitr_format::object_name::{META_SUFFIX, MetaName, ROOT_DIR, SNAPSHOTS_DIR};
+use pitr_format::object_name::{
+    CHECKPOINT_DIR, META_SUFFIX, MetaName, ROOT_DIR, SNAPSHOTS_DIR, checkpoint_path,
+};
 use pitr_foundation::listing::Listing;
 use pitr_foundation::{json, time};
 use pitr_storage::{ObjectInfo, SharedStorage, StorageError};
@@ -23,8 +26,9 @@ use super::Timeline;
 use crate::archive::oldest_change;
 use crate::daily_work::{Amounts, DEFAULT_CADENCE, DailyWork};
 use crate::recovery_window::ArchiveFacts;
+use crate::request_rate::{Activity, Writers};
 use crate::states::{KeepPolicy, PolicyChange, STATES_DIR, store};
-use crate::{archive, base};
+use crate::{base, catalog};
 
 /// How much of the log is measured.
 const MEASURED: Duration = Duration::from_secs(24 * 3600);
@@ -57,7 +61,7 @@ pub struct StoredBytes {
 pub struct Monthly {
     /// Bytes that the log adds.
     pub log_bytes: u64,
-    /// Requests that write it. Those that read or list are few.
+    /// Requests that write or list, which providers price alike. They include the routine work of `serve`.
     pub write_requests: u64,
 }
 
@@ -227,7 +231,7 @@ impl ArchiveCost {
     ) -> Result<Self, Failure> {
         let timeline = Timeline::open(storage.clone(), Default::default()).await?;
         let facts = ArchiveFacts::read(&timeline).await?;
-        let measured = Measured::now(storage, timeline.info()).await?;
+        let measured = Measured::now(timeline.archive()).await?;
 
         let index = store::read(storage).await?;
         let keep = PolicyChange {
@@ -251,9 +255,8 @@ impl ArchiveCost {
                 snapshot_bytes: snapshot.bytes,
                 snapshot_files: files.len() as u64,
                 log_bytes: measured.monthly.map_or(0, |monthly| monthly.log_bytes / 30),
-                log_objects: measured
-                    .monthly
-                    .map_or(0, |monthly| monthly.write_requests / 30),
+                log_objects: measured.log_objects * MEASURED.as_secs()
+                    / measured.measured_seconds.max(1),
                 stored_bytes: measured.stored_bytes.log + measured.stored_bytes.snapshots,
             };
             daily = Some(DailyWork::predict(
@@ -284,21 +287,38 @@ struct Measured {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     monthly: Option<Monthly>,
     measured_seconds: u64,
+    /// The log files and metas of that time.
+    #[serde(skip)]
+    log_objects: u64,
 }
 
 impl Measured {
-    async fn now(storage: &SharedStorage, info: &ArchiveInfo) -> Result<Self, StorageError> {
-        let (since, measured) = measured_time(info);
+    async fn now(archive: &Archive) -> Result<Self, StorageError> {
+        let (since, measured) = measured_time(&archive.info);
         let (mut stored_bytes, mut written) = (StoredBytes::default(), Written::default());
-        let mut listing = Listing::new(storage, "");
+        let mut listing = Listing::new(archive.storage(), "");
         while let Some(object) = listing.next().await? {
             stored_bytes.add(&object);
             written.add(&object, since);
         }
+        let activity = Activity {
+            writers: match archive.claim() {
+                None => Writers::WithoutServe,
+                Some(claim) if claim.by_stores => Writers::Tikv,
+                Some(_) => Writers::Sidecars,
+            },
+            stores: written.stores,
+            flush_seconds: archive
+                .catalog()
+                .upkeep
+                .cadence
+                .map_or(0, |cadence| cadence.flush_seconds),
+        };
         Ok(Measured {
+            log_objects: written.files + written.metas,
             at: time::local_now().get(),
             stored_bytes,
-            monthly: written.in_a_month(measured),
+            monthly: written.in_a_month(measured, activity),
             measured_seconds: measured.as_secs(),
         })
     }
@@ -333,10 +353,10 @@ pub async fn measure_daily(storage: &SharedStorage) -> Result<(), Failure> {
     if json::read_result(storage, KEPT).await?.is_some_and(is_new) {
         return Ok(());
     }
-    let info = archive::info(storage.as_ref()).await?;
-    let (_, measured) = measured_time(&info);
+    let archive = catalog::open(storage).await?;
+    let (_, measured) = measured_time(&archive.info);
     if measured >= SHORTEST {
-        let measured = Measured::now(storage, &info).await?;
+        let measured = Measured::now(&archive).await?;
         json::write_result(storage, KEPT, &measured).await;
     }
     Ok(())
@@ -374,7 +394,9 @@ impl StoredBytes {
 #[derive(Default)]
 struct Written {
     bytes: u64,
-    requests: u64,
+    files: u64,
+    metas: u64,
+    stores: u64,
 }
 
 impl Written {
@@ -382,29 +404,33 @@ impl Written {
         if !path.starts_with(ROOT_DIR) {
             return;
         }
-        if path.ends_with(META_SUFFIX) {
+        if path.starts_with(CHECKPOINT_DIR) {
+            // That of the coordinator has the ID 0.
+            self.stores += u64::from(*path != checkpoint_path(0));
+        } else if path.ends_with(META_SUFFIX) {
             let name = MetaName::parse(path);
             if name.is_ok_and(|name| name.date() > Some(since)) {
                 self.bytes += size;
-                // The checkpoint of the store is written after each flush.
-                self.requests += 2;
+                self.metas += 1;
             }
         } else if oldest_change(path) > Some(since) {
             self.bytes += size;
-            self.requests += 1;
+            self.files += 1;
         }
     }
 
-    fn in_a_month(&self, measured: Duration) -> Option<Monthly> {
+    fn in_a_month(&self, measured: Duration, activity: Activity) -> Option<Monthly> {
         if measured.is_zero() {
             return None;
         }
         let in_a_month = |amount: u64| {
             (amount as f64 * MONTH.as_secs_f64() / measured.as_secs_f64()).round() as u64
         };
+        let overhead =
+            activity.overhead(self.metas as f64 / measured.as_secs_f64()) * MONTH.as_secs_f64();
         Some(Monthly {
             log_bytes: in_a_month(self.bytes),
-            write_requests: in_a_month(self.requests),
+            write_requests: in_a_month(self.files + self.metas) + overhead.round() as u64,
         })
     }
 }
@@ -457,13 +483,18 @@ mod tests {
         for object in objects() {
             written.add(&object, at(30));
         }
-        let monthly = written.in_a_month(Duration::from_secs(24 * 3600));
+        let activity = Activity {
+            writers: Writers::WithoutServe,
+            stores: 1,
+            flush_seconds: 0,
+        };
+        let monthly = written.in_a_month(Duration::from_secs(24 * 3600), activity);
         let wanted = Monthly {
             log_bytes: 110 * 30,
             write_requests: 3 * 30,
         };
         assert_eq!(monthly, Some(wanted));
-        assert_eq!(written.in_a_month(Duration::ZERO), None);
+        assert_eq!(written.in_a_month(Duration::ZERO, activity), None);
     }
 
     #[tokio::test]

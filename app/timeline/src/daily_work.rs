@@ -23,6 +23,7 @@ pub const DEFAULT_CADENCE: Cadence = Cadence {
     test_restore_seconds: 0,
     rotates: true,
     reads_back: true,
+    flush_seconds: 5,
 };
 
 /// The time between two routine snapshots. If its bounds differ, the growth of the log decides.
@@ -103,8 +104,10 @@ impl DailyWork {
             .retention_seconds
             .map(days)
             .filter(|_| snapshots > 0.0);
+        // A log with requested flushes is also stored in sorted form.
+        let log_copies = if cadence.flush_seconds > 0 { 2.0 } else { 1.0 };
         let stored = period.map_or(amounts.stored_bytes as f64, |period| {
-            snapshot * (period * snapshots + 1.0) + log * (period + interval / 2.0)
+            snapshot * (period * snapshots + 1.0) + log * log_copies * (period + interval / 2.0)
         });
 
         let rotations = if cadence.rotates {
@@ -121,7 +124,7 @@ impl DailyWork {
         };
         // Each snapshot is read for its summary, and for the audit of the next one.
         let mut snapshot_reads = 2.0 * snapshots + proofs + restores;
-        let mut log_reads = 1.0 + restores * interval / 2.0;
+        let mut log_reads = log_copies + restores * interval / 2.0;
         if cadence.reads_back {
             let reread = days(REREAD_AGE.as_secs());
             snapshot_reads += match period {
@@ -143,7 +146,7 @@ impl DailyWork {
             snapshot_interval_seconds: (snapshots > 0.0)
                 .then_some((interval * DAY_SECONDS as f64).round() as u64),
             stored_bytes: stored as u64,
-            written_bytes: (snapshot * snapshots + log) as u64,
+            written_bytes: (snapshot * snapshots + log * log_copies) as u64,
             read_bytes: read as u64,
             requests: requests as u64,
             scanned_bytes: (data * snapshots + compared) as u64,

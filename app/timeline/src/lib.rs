@@ -43,6 +43,7 @@ pub mod recovery_window;
 pub mod references;
 pub mod repair;
 mod request;
+mod request_rate;
 pub mod restore_time;
 mod rounded;
 pub mod running;

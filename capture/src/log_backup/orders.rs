@@ -31,7 +31,13 @@ impl FlushOrders {
 
     /// Flushes every loaded task and says what came of each.
     pub async fn flush_all(&self) -> Vec<(String, Result<(), String>)> {
-        let tasks = self.0.lock().clone();
+        self.flush(None).await
+    }
+
+    /// Flushes the task with this name, or all of them.
+    pub(super) async fn flush(&self, only: Option<&[u8]>) -> Vec<(String, Result<(), String>)> {
+        let mut tasks = self.0.lock().clone();
+        tasks.retain(|task, _| only.is_none_or(|name| name == task.as_bytes()));
         let mut waiting = Vec::with_capacity(tasks.len());
         for (task, orders) in tasks {
             let (order, answer) = oneshot::channel();

@@ -1,9 +1,11 @@
 //! The gRPC side of log backup.
 
 use std::pin::Pin;
+use std::time::Duration;
 
 use futures::Stream;
 use pitr_cluster::regions::Hint;
+use pitr_coordinator::pacing::FLUSHED_TASK;
 use pitr_coordinator::{REGISTRATION, claims};
 use pitr_proto::logbackup::log_backup_server::{LogBackup, LogBackupServer};
 use pitr_proto::logbackup::{
@@ -11,10 +13,13 @@ use pitr_proto::logbackup::{
     GetLastFlushTsOfRegionResponse, RegionCheckpoint, SubscribeFlushEventRequest,
     SubscribeFlushEventResponse,
 };
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 use tonic::{Request, Response, Status};
 
 use super::ServiceState;
+
+/// A requested flush waits this long, so that it usually covers the time of the request. TiKV resolves its change stream once a second.
+const RESOLVE_DELAY: Duration = Duration::from_millis(1300);
 
 /// Serves the tables, passes orders on and notes claims.
 pub struct LogBackupService {
@@ -97,9 +102,16 @@ impl LogBackup for LogBackupService {
 
     async fn flush_now(
         &self,
-        _request: Request<FlushNowRequest>,
+        request: Request<FlushNowRequest>,
     ) -> Result<Response<FlushNowResponse>, Status> {
-        let flushed = self.state.orders.flush_all().await.into_iter();
+        let task = request
+            .metadata()
+            .get_bin(FLUSHED_TASK)
+            .and_then(|name| name.to_bytes().ok());
+        if self.state.hints.announce_flush() {
+            sleep(RESOLVE_DELAY).await;
+        }
+        let flushed = self.state.orders.flush(task.as_deref()).await.into_iter();
         let results = flushed.map(|(task_name, result)| FlushResult {
             task_name,
             success: result.is_ok(),

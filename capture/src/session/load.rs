@@ -241,6 +241,8 @@ impl LogStart<'_> {
             trouble: None,
             has_flushed: false,
             global: context.cluster.tasks.follow_global(&task.name, registered),
+            shared: Default::default(),
+            archived: Ts::ZERO,
             checkpoints,
             _background: BackgroundTask::spawn(follow(
                 context.clone(),

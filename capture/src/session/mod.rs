@@ -6,6 +6,7 @@ mod failure;
 mod lag;
 mod load;
 mod log_host;
+mod shared_checkpoint;
 mod slow_storage;
 
 use std::sync::Arc;
@@ -24,6 +25,7 @@ use tokio::time::{Instant, sleep};
 use self::lag::LagClock;
 use self::load::NotLoaded;
 use self::log_host::ClusterLogHost;
+use self::shared_checkpoint::SharedCheckpoint;
 use crate::broken_task::{GAP_CODE, LOG_CONTINUES};
 use crate::host::{Interruption, Source};
 use crate::log_backup::orders::Orders;
@@ -127,6 +129,9 @@ struct Session {
     clock: Arc<LagClock>,
     /// What PD holds, whoever raised it.
     global: watch::Receiver<Option<Ts>>,
+    shared: SharedCheckpoint,
+    /// The largest checkpoint that is known to be in the archive.
+    archived: Ts,
     /// Followed by the GC safepoint.
     checkpoints: watch::Sender<Ts>,
     _background: BackgroundTask,
@@ -205,7 +210,19 @@ impl Session {
                     drain_cause = Some(after_interruption(&self.context, &self.task, cause, self.has_flushed).await);
                 }
                 // The channel closes once the task is gone, of which the supervisor hears too.
-                Ok(()) = self.global.changed() => self.learn(),
+                Ok(()) = self.global.changed() => {
+                    let global = self.global.borrow().unwrap_or_default();
+                    if is_draining || !self.shared.defers(&self.context, &self.task, global) {
+                        self.learn();
+                    }
+                }
+                () = self.shared.due() => {
+                    let global = self.global.borrow().unwrap_or_default();
+                    match self.shared.written_by_first(&self.context, &self.task, global).await {
+                        Some(written) => self.show_archived(written),
+                        None => self.learn(),
+                    }
+                }
                 Some(asked) = inbox.orders.recv(), if !is_draining && orders.is_empty() => {
                     orders = Orders::begin(asked, &mut inbox.orders);
                     self.writer.request_flush();
@@ -213,6 +230,9 @@ impl Session {
                 () = sleep(pause) => {}
             }
             if !is_draining && drain_cause.is_some() {
+                if *self.global.borrow() > self.writer.publisher().published().global {
+                    self.learn();
+                }
                 self.writer.start_drain(DRAIN_LIMIT);
             }
         }
@@ -221,16 +241,22 @@ impl Session {
     fn learn(&mut self) {
         if let Some(global) = *self.global.borrow_and_update() {
             self.writer.learn_global_checkpoint(global);
+            self.shared.set_written(&self.context);
+        }
+    }
+
+    fn show_archived(&mut self, checkpoint: Ts) {
+        self.archived = self.archived.max(checkpoint);
+        if !self.archived.is_zero() {
+            self.clock.reached(self.archived);
+            self.report(Event::Checkpoint(self.archived));
         }
     }
 
     fn published(&mut self, published: &Published) {
         let global = published.global.unwrap_or(Ts::new(self.task.info.start_ts));
         self.checkpoints.send_replace(global);
-        if !published.object.is_zero() {
-            self.clock.reached(published.object);
-            self.report(Event::Checkpoint(published.object));
-        }
+        self.show_archived(published.object);
         if !self.writer.is_retrying() {
             self.trouble = None;
             self.report(Event::Healthy);

@@ -24,6 +24,7 @@ use crate::directory::{self, Endpoint};
 use crate::gc_driver::{self, GcDriver};
 use crate::leadership::{Beside, Leadership, Locks, TaskRecovery};
 use crate::own_log::MetricsPage;
+use crate::pacing::PacedArchives;
 use crate::policy::{Need, Policy, SafePoint, safe_point};
 use crate::status::CoordinatorStatus;
 use crate::task_coordinator;
@@ -73,6 +74,7 @@ pub struct Coordinator {
     etcd: Arc<EtcdClient>,
     tasks: TaskRegistry,
     options: Options,
+    archives: Option<Arc<dyn PacedArchives>>,
     status: watch::Sender<CoordinatorStatus>,
     loads: Arc<Mutex<TaskLoads>>,
 }
@@ -102,9 +104,17 @@ impl Coordinator {
             etcd,
             tasks,
             options,
+            archives: None,
             status: watch::Sender::new(CoordinatorStatus::default()),
             loads: Arc::default(),
         }
+    }
+
+    /// Makes it [pace the flushes](crate::pacing).
+    #[must_use]
+    pub fn with_pacing(mut self, archives: Arc<dyn PacedArchives>) -> Self {
+        self.archives = Some(archives);
+        self
     }
 
     /// Who leads, and the tasks while it is this one.
@@ -201,6 +211,7 @@ impl Coordinator {
             etcd: self.etcd.clone(),
             tasks: self.tasks.fenced(candidate.condition()),
             options: self.options.clone(),
+            archives: self.archives.clone(),
             condition: candidate.condition(),
             authority,
             endpoints,

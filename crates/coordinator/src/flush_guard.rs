@@ -197,6 +197,10 @@ impl FlushGuard {
         self.stores.entry(store).or_default().has_left_early = true;
     }
 
+    pub fn last_reading_of(&self, store: u64) -> Option<Reading> {
+        self.stores.get(&store)?.last
+    }
+
     /// Whether the progress of a store counts although its metrics cannot be read.
     pub fn is_unchecked(&self, store: u64) -> bool {
         self.stores

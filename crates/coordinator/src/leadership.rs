@@ -16,6 +16,7 @@ use tokio::time::Instant;
 
 use crate::coordinator::Options;
 use crate::directory::Endpoint;
+use crate::pacing::PacedArchives;
 use crate::policy::Need;
 use crate::status::CoordinatorStatus;
 use crate::task_loads::TaskLoads;
@@ -109,6 +110,7 @@ pub(crate) struct Leadership {
     /// Allows this process to raise checkpoints while it leads.
     pub authority: LeaderAuthority,
     pub options: Options,
+    pub archives: Option<Arc<dyn PacedArchives>>,
     /// Holds in a transaction only while this process leads.
     pub condition: pb::Compare,
     pub endpoints: watch::Receiver<Arc<Vec<Endpoint>>>,

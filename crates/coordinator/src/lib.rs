@@ -35,6 +35,8 @@ pub mod leadership;
 pub mod load_repair;
 #[doc(hidden)]
 pub mod own_log;
+#[doc(hidden)]
+pub mod pacing;
 mod pipelined;
 #[doc(hidden)]
 pub mod policy;

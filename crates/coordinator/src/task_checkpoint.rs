@@ -12,9 +12,13 @@ use pitr_cluster::pd::is_history_lost;
 use pitr_format::{EncodedRange, Ts};
 use pitr_observer::TaskRanges;
 
+use crate::pacing::Pace;
 use crate::policy::{Grace, LagStage, Need, Policy, Standstill, earlier, lag};
 use crate::resume::Resume;
 use crate::spans::SpanMap;
+
+/// A region that has not advanced in this many rounds of requested flushes is examined.
+const OVERDUE_ROUNDS: u32 = 4;
 
 /// What the checkpoint of the task should become.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,6 +53,8 @@ pub enum Action {
 #[derive(Clone, Debug)]
 pub struct TaskCheckpoint {
     policy: Policy,
+    /// The pace that all stores follow at present.
+    pace: Option<Pace>,
     start_ts: Ts,
     end_ts: Ts,
     spans: SpanMap,
@@ -86,6 +92,7 @@ impl TaskCheckpoint {
         }
         TaskCheckpoint {
             policy,
+            pace: None,
             start_ts,
             end_ts,
             spans: SpanMap::new(ranges, stored),
@@ -181,7 +188,16 @@ impl TaskCheckpoint {
 
     /// The time after which every store should have flushed by now.
     pub(crate) fn poll_threshold(&self, all_report: bool) -> Ts {
-        earlier(self.now, self.policy.poll_threshold(all_report))
+        let unpaced = self.policy.poll_threshold(all_report);
+        earlier(
+            self.now,
+            self.pace
+                .map_or(unpaced, |pace| unpaced.min(pace.interval * OVERDUE_ROUNDS)),
+        )
+    }
+
+    pub(crate) fn set_pace(&mut self, pace: Option<Pace>) {
+        self.pace = pace;
     }
 
     /// The first range that limits the next checkpoint, and up to where it is durable.
@@ -249,7 +265,15 @@ impl TaskCheckpoint {
         let lowest = self.reported().max(self.current());
         let flushed = self.poll_threshold(true);
         let is_overdue = lowest.max(self.reports_since) < flushed;
-        let patience = self.policy.standstill.filter(|_| is_overdue);
+        let limit = self
+            .pace
+            .filter(|pace| pace.shortens_standstill)
+            .map_or(Duration::MAX, |pace| pace.interval * OVERDUE_ROUNDS);
+        let patience = self
+            .policy
+            .standstill
+            .filter(|_| is_overdue)
+            .map(|standstill| standstill.min(limit));
         let target = self
             .standstill
             .look(lowest, elapsed, patience.unwrap_or(Duration::MAX))?;

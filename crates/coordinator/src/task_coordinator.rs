@@ -13,6 +13,7 @@
 //! - while whoever runs beside it holds it ([`Coordinated::hold`]).
 //!
 //! A reported flush raises the checkpoint at once, without waiting for a tick. With many sidecars, further rises may wait for the next tick.
+//! During a [round of requested flushes](crate::pacing), it waits for the other stores.
 
 #[cfg(test)]
 mod load_tests;
@@ -40,6 +41,7 @@ use crate::flush_guard::Verdict;
 use crate::leadership::{Coordinated, Leadership, LostHistory, PauseCause, is_safe_to_resume};
 use crate::load_repair;
 use crate::own_log::{NO_LOG, NOT_KNOWN_YET, Registration, SpeaksSince};
+use crate::pacing::{self, Event, FLUSH_TIMEOUT, Pacer};
 use crate::policy::{LAG_MESSAGE, LagStage};
 use crate::poll::{Polled, needs_early_polls, poll};
 use crate::repair_schedule::RepairSchedule;
@@ -56,8 +58,8 @@ const REPORTS_PER_SLICE: usize = 1024;
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Stores that are asked to flush at a time.
 const AT_A_TIME: usize = 16;
-/// How long a store may take to flush when it is urged.
-const URGE: Duration = Duration::from_secs(60);
+/// An older checkpoint gains little from being written some seconds earlier.
+const RECENT_CHECKPOINT: Duration = Duration::from_secs(30);
 
 /// Until whoever runs beside a task coordinator has looked.
 const NOT_LOOKED_YET: &str = "it is not known yet whether the archive belongs to this cluster";
@@ -130,6 +132,9 @@ pub(crate) struct TaskCoordinator {
     hold: watch::Receiver<String>,
     /// Where the stores write the log themselves.
     witness: Option<Witness>,
+    pacer: Pacer,
+    /// The checkpoint that this process writes into the archive, if there is a witness.
+    raised: watch::Sender<Ts>,
     repairs: RepairSchedule,
     /// The poll that is running began before the reports were forgotten.
     is_poll_outdated: bool,
@@ -190,6 +195,16 @@ impl TaskCoordinator {
                 hold,
             }));
         }
+        let pacer = Pacer::new(shared, task, &mut following);
+        let raised = watch::Sender::new(Ts::ZERO);
+        if witness.is_some() {
+            following.spawn(pacing::write_checkpoints(
+                shared.clone(),
+                task.clone(),
+                registered,
+                raised.subscribe(),
+            ));
+        }
         let mut coordinator = TaskCoordinator {
             shared: shared.clone(),
             task: task.clone(),
@@ -216,6 +231,8 @@ impl TaskCoordinator {
             pause_refused_at: None,
             hold: held,
             witness,
+            pacer,
+            raised,
             repairs: RepairSchedule::default(),
             is_poll_outdated: false,
             page: TaskProgress::default(),
@@ -231,9 +248,20 @@ impl TaskCoordinator {
         let mut tick = interval(self.shared.options.policy.tick());
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
-            let retry_at = self.retry.as_ref().map(|retry| retry.at);
+            let retry_at = self
+                .retry
+                .as_ref()
+                .map(|retry| retry.at)
+                .filter(|_| !self.pacer.is_collecting());
             tokio::select! {
-                Some(heard) = self.heard.1.recv() => self.take_queued(heard).await,
+                Some(heard) = self.heard.1.recv() => {
+                    // A check by the witness takes seconds, which the report of the first store would waste.
+                    if self.witness.is_some() && self.streams.len() > 1 {
+                        self.pacer.expect_reports();
+                    }
+                    self.take_queued(heard).await;
+                }
+                event = self.pacer.next() => self.pace(event).await,
                 changed = endpoints.changed() => match changed {
                     Ok(()) => {
                         self.follow_stores();
@@ -264,6 +292,9 @@ impl TaskCoordinator {
                     }
                 },
             }
+            if self.pacer.is_collecting() {
+                continue;
+            }
             let raised = self.raise_checkpoint().await;
             if let Err(RaiseError::Cluster(CoordinatorError::Task(TaskError::NotFound {
                 ..
@@ -276,6 +307,29 @@ impl TaskCoordinator {
                 error,
             });
             self.show();
+        }
+    }
+
+    async fn pace(&mut self, event: Event) {
+        match event {
+            Event::RoundDue => {
+                let is_running = !*self.paused.borrow() && !self.checkpoint.is_finished();
+                if is_running && self.hold.borrow().is_empty() {
+                    self.pacer.start_round(self.witness.as_ref());
+                } else {
+                    self.pacer.restart();
+                }
+            }
+            Event::ReportsCollected { was_requested } => {
+                if let Ok(heard) = self.heard.1.try_recv() {
+                    self.take_queued(heard).await;
+                }
+                if was_requested {
+                    self.has_risen_since_tick = false;
+                    self.witness.iter_mut().for_each(Witness::allow_round);
+                    self.read_clock();
+                }
+            }
         }
     }
 
@@ -434,6 +488,9 @@ impl TaskCoordinator {
                 self.has_risen_since_tick = true;
                 self.checkpoint.set_stored(stored);
                 self.publish_gc_need();
+                if self.checkpoint.lag_of(next) < RECENT_CHECKPOINT {
+                    self.raised.send_replace(next);
+                }
                 Ok(())
             }
             Err(error) => {
@@ -505,6 +562,7 @@ impl TaskCoordinator {
         self.witness.iter_mut().for_each(Witness::restart_task);
         self.forget_reports();
         self.repairs.restart();
+        self.pacer.restart();
     }
 
     fn forget_reports(&mut self) {
@@ -629,6 +687,9 @@ impl TaskCoordinator {
     }
 
     async fn tick(&mut self) {
+        if !self.pacer.is_collecting() {
+            self.checkpoint.set_pace(self.pacer.achieved());
+        }
         self.publish_gc_need();
         self.read_loads();
         let is_paused = *self.paused.borrow();
@@ -992,7 +1053,7 @@ pub async fn flush_now(security: &Security, endpoint: &Endpoint) -> bool {
             return true;
         }
     };
-    match timeout(URGE, client.flush_now(FlushNowRequest {})).await {
+    match timeout(FLUSH_TIMEOUT, client.flush_now(FlushNowRequest {})).await {
         Ok(Ok(answer)) => {
             for result in answer.into_inner().results {
                 let (task, why) = (result.task_name, result.error_message);

@@ -176,6 +176,17 @@ impl Witness {
         self.last_report = Instant::now();
     }
 
+    pub fn last_reading_of(&self, store: u64) -> Option<Reading> {
+        self.guard.last_reading_of(store)
+    }
+
+    /// All stores have flushed on request, so waiting would bring no later reports.
+    pub fn allow_round(&mut self) {
+        if self.has_new_reports {
+            self.last_round = None;
+        }
+    }
+
     /// See [`FlushGuard::restart_task`].
     pub fn restart_task(&mut self) {
         self.guard.restart_task();

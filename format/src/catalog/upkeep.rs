@@ -13,7 +13,7 @@ use crate::Ts;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Upkeep {
-    /// Whether snapshots follow the need by default. Not set in archives that 0.3.0 or an older version began.
+    /// Whether snapshots follow the need, and flushes are requested, by default. Not set in archives that 0.3.0 or an older version began.
     pub snapshots_by_need: bool,
     /// The intervals that the jobs last applied.
     pub cadence: Option<Cadence>,
@@ -50,6 +50,8 @@ pub struct Cadence {
     pub rotates: bool,
     /// Whether the log and the older snapshots are read back.
     pub reads_back: bool,
+    /// The time between two requested flushes; 0 if the stores follow their own interval.
+    pub flush_seconds: u64,
 }
 
 /// A pass over all files of a snapshot.

@@ -24,8 +24,8 @@ Examples:
 
 The default rates are examples in US dollars; use those of your provider. Monthly figures are
 extrapolated from the last day of the log. `retained`, `daily` and `jobs` also include future
-snapshots and checks. No price includes reads or data transfer. The `--keep-*` flags price another
-policy for long-term states, and change nothing.";
+snapshots and checks. Write requests include listings. No price includes reads or data transfer.
+The `--keep-*` flags price another policy for long-term states, and change nothing.";
 
 /// Arguments of `estimate`.
 #[derive(Debug, clap::Args)]

@@ -66,6 +66,7 @@ struct State {
     /// What regions are answered with when they are asked for.
     last_flush: u64,
     asked: usize,
+    flush_requests: usize,
     metrics: String,
     /// What the metrics count: flushes that began, those that succeeded, and errors.
     flushes: [u64; 3],
@@ -226,7 +227,16 @@ impl LogBackup for StockTikv {
         &self,
         _request: Request<FlushNowRequest>,
     ) -> Result<Response<FlushNowResponse>, Status> {
-        Ok(Response::new(FlushNowResponse::default()))
+        // Like TiKV, it reports success whether or not the upload has failed.
+        self.0.lock().flush_requests += 1;
+        let result = FlushResult {
+            task_name: "t".to_owned(),
+            success: true,
+            ..FlushResult::default()
+        };
+        Ok(Response::new(FlushNowResponse {
+            results: vec![result],
+        }))
     }
 }
 
@@ -655,6 +665,38 @@ fn where_tikv_logs_by_itself_the_status_says_so() {
     });
     let check = world.cluster.run(&["check"]).stdout;
     assert!(check.contains("TiKV flushes every 10s"), "{check}");
+    world.daemon.stop();
+}
+
+#[test]
+fn an_interval_below_that_of_tikv_is_requested() {
+    // The stand-in has an interval of 10 s, and `serve` a shorter one.
+    let world = World::start("");
+    wait_until("a flush is requested", || {
+        world.tikv.0.lock().flush_requests > 0
+    });
+    let checkpoints = world.archive.dir().join("v1/global_checkpoint");
+    std::fs::create_dir_all(&checkpoints).unwrap();
+    std::fs::write(
+        checkpoints.join("1.ts"),
+        start_ts(&world.cluster).to_le_bytes(),
+    )
+    .unwrap();
+
+    let before = world.client.now();
+    wait_until("the coordinator writes the checkpoint", || {
+        let now = world.client.now();
+        world.tikv.flush(now, now);
+        world.cluster.log_status()["tasks"][0]["checkpoint"].as_u64() > Some(before.get())
+    });
+
+    let stored = std::fs::read(checkpoints.join("0.ts")).unwrap();
+    let stored = u64::from_le_bytes(stored.try_into().unwrap());
+    assert!(before.get() < stored && Some(stored) <= world.global());
+    assert_eq!(
+        world.cluster.log_status()["tasks"][0]["progress"],
+        json!([])
+    );
     world.daemon.stop();
 }
 

@@ -102,6 +102,52 @@ fn one_checkpoint_is_made_of_two_stores_and_survives_the_death_of_the_one_that_l
 }
 
 #[test]
+fn one_sidecar_writes_each_checkpoint_and_another_one_after_its_death() {
+    let (cluster, archive) = (two_stores(), Storage::new());
+    cluster.log_start(&archive.url()).json();
+    let (client, stores) = (Client::of(&cluster), cluster.playground.addresses());
+    let start = |index: usize| {
+        Sidecar::spawn_at(&cluster, Some(stores[index].store), "", &[], "info", "10m")
+    };
+    let second = start(1);
+    wait_until("the only candidate leads", || leads(&second));
+    let first = start(0);
+    let flush = || cluster.run(&["log", "flush", "--json"]).json();
+    let stored = |index: usize| {
+        let path = archive
+            .dir()
+            .join(format!("v1/global_checkpoint/{}.ts", stores[index].id));
+        std::fs::read(path).map_or(0, |bytes| u64::from_le_bytes(bytes.try_into().unwrap()))
+    };
+
+    // On a busy machine, the second one may rightly step in.
+    wait_until(
+        "the second sidecar shows a checkpoint that it has not written",
+        || {
+            let now = client.now().get();
+            flush();
+            wait_until("it shows the checkpoint", || {
+                page(&second)["tasks"][0]["checkpoint"]["tso"].as_u64() >= Some(now)
+            });
+            stored(1) < now && now <= stored(0)
+        },
+    );
+
+    for region in client.regions() {
+        let _ = cluster.playground.transfer_leader(region, stores[1].id);
+    }
+    flush();
+    first.signal("-KILL");
+    first.wait();
+    client.write(&load(0));
+    let written = client.now().get();
+    flush();
+    assert!(stored(0) < written && written <= stored(1));
+    second.stop();
+    assert_restores(&cluster, &archive, &Cluster::start());
+}
+
+#[test]
 fn sidecars_take_the_lead_from_the_advancer_of_tidb_once_there_is_a_task() {
     let (cluster, archive) = (Cluster::start(), Storage::new());
     let keys = Keys::of(&cluster);

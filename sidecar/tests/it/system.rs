@@ -607,7 +607,7 @@ impl Sidecar {
         Self::spawn_at(cluster, Some(store), lines, args, level, every)
     }
 
-    fn spawn_at(
+    pub fn spawn_at(
         cluster: &Cluster,
         store: Option<SocketAddr>,
         lines: &str,

@@ -1,6 +1,7 @@
 """Measures what a log costs the tikv-server in TIKV_SERVER, at a fixed rate of transactions that is half of its capacity.
 
-Each setting has its own cluster. All of them run throughout, and the load alternates between them. A window begins and ends with a flush."""
+Each setting has its own cluster. All of them run throughout, and the load alternates between them. All have default
+intervals. TiKV's log alone flushes every 145 s, so a shorter window usually omits that cost, which favors it."""
 
 import argparse
 import collections
@@ -17,7 +18,6 @@ import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 
-from harness.parts import Sidecar
 from harness.ports import free_port
 from harness.workplace import ANSWER_SECONDS, START_SECONDS, TARGET, Failure, Workplace, end, wait_until
 from interop.launchers.programs import program
@@ -26,10 +26,8 @@ from interop.launchers.tikv_stores import LOG_START_FLAGS, TikvCluster, processo
 
 NO_LOG, ALONE, COORDINATOR, SIDECAR = SETTINGS = "no log", "TiKV's log alone", "with our coordinator", "sidecar"
 # The highest acceptable ratio of the total CPU time to that of TiKV's log alone.
-GOALS = {COORDINATOR: 1.02, SIDECAR: 1.05}
+GOALS = {COORDINATOR: 1.05, SIDECAR: 1.05}
 SERVERS = "TiKV", "PD", "ours"
-# As in the configuration of the stores.
-FLUSH_SECONDS = 10
 WARM_UP_SECONDS = 2
 ROWS, ROW_BYTES = 20_000, 250
 
@@ -63,10 +61,9 @@ class Setting:
         self.url = f"local://{place.path('archive')}"
         self.processes: dict[str, subprocess.Popen[bytes]] = {}
 
-        if name == SIDECAR:
-            self.serve_flags: tuple[object, ...] = "--config", Sidecar(place, self.cluster, self.url).config
-        else:
-            self.serve_flags = "-u", self.cluster.pd, "--status-addr", f"127.0.0.1:{free_port()}"
+        self.cluster.tikv.use_default_flush_interval()
+        store = ["--store-address", self.cluster.store] if name == SIDECAR else []
+        self.serve_flags = "-u", self.cluster.pd, "--status-addr", f"127.0.0.1:{free_port()}", *store
 
     def start(self) -> None:
         pd = self.cluster.start().pd
@@ -77,20 +74,13 @@ class Setting:
             self.place.run(self.program, "log", "start", "-u", pd, "--task-name", "bench", "-s", self.url, *LOG_START_FLAGS)
 
         if self.name in (COORDINATOR, SIDECAR):
-            flags = *self.serve_flags, "-s", self.url, "--retention", "7d", f"--set=log-backup.max-flush-interval={FLUSH_SECONDS}s"
+            flags = *self.serve_flags, "-s", self.url, "--retention", "7d"
             self.processes["ours"] = self.place.spawn("serve", self.program, "serve", *flags)
             wait_until(f"{self.name}: protected", START_SECONDS, self.is_protected)
 
     def is_protected(self) -> bool:
         time.sleep(1)
         return "protected: yes" in self.place.run(self.program, "status", "-u", self.cluster.pd, ends=(0, 21, 22))
-
-    def wait_flushes(self, count: int) -> None:
-        def metas() -> int:
-            return len(list(self.place.path("archive").glob("v1/backupmeta/*.meta")))
-
-        expected = metas() + count
-        wait_until(f"{self.name}: {count} flushes", ANSWER_SECONDS + 2 * count * FLUSH_SECONDS, lambda: metas() >= expected)
 
     def checkpoint_seconds(self) -> float:
         files = self.place.path("archive").glob("v1/global_checkpoint/*.ts")
@@ -126,30 +116,24 @@ class Setting:
             yield client, report
             client.communicate()
 
-    def measure(self, rate: float, flushes: int) -> Window:
+    def measure(self, rate: float, duration: int) -> Window:
         """A rate of zero saturates the store."""
         with self.load(rate) as (client, report):
             processes = {**self.processes, "client": client}
             time.sleep(WARM_UP_SECONDS)
-            if self.name != NO_LOG:
-                self.wait_flushes(1)
-
             report()
             began_at = time.time()
             logs = {"TiKV": ServerLog(self.place.path("source-tikv.log")), "PD": ServerLog(self.place.path("source-pd.log"))}
             began, before = time.monotonic(), {name: processor_seconds(process) for name, process in processes.items()}
-            if self.name == NO_LOG:
-                time.sleep(flushes * FLUSH_SECONDS)
-            else:
-                self.wait_flushes(flushes)
+            time.sleep(duration)
 
             seconds, used = time.monotonic() - began, {name: processor_seconds(process) - before[name] for name, process in processes.items()}
             done = report()
             warnings = {f"{server}: {message}": count for server, log in logs.items() for message, count in log.warnings().items()}
 
         if "ours" in self.processes:
-            # TiKV also flushes if `serve` has ended or stalled, which would look cheap.
-            wait_until(f"{self.name}: the checkpoint advances", ANSWER_SECONDS + 2 * FLUSH_SECONDS, lambda: self.checkpoint_seconds() > began_at)
+            # A `serve` that has ended or stalled would look cheap.
+            wait_until(f"{self.name}: the checkpoint advances", ANSWER_SECONDS, lambda: self.checkpoint_seconds() > began_at)
 
         cpu = {name: 1e6 * time_used / done["transactions"] for name, time_used in used.items()}
         return Window(done["transactions"] / seconds, done["p99_ms"], cpu, collections.Counter(warnings))
@@ -186,7 +170,7 @@ def compare(settings: list[Setting], args: argparse.Namespace) -> None:
     with ThreadPoolExecutor() as pool:
         list(pool.map(Setting.start, settings))
 
-    rate = args.rate or settings[0].measure(0, 1).rate / 2
+    rate = args.rate or settings[0].measure(0, 10).rate / 2
     print(f"\n{rate:.0f} transactions a second, each with one read and four writes of {ROW_BYTES} bytes; {version()}", flush=True)
 
     windows: dict[str, list[Window]] = {setting.name: [] for setting in settings}
@@ -194,7 +178,7 @@ def compare(settings: list[Setting], args: argparse.Namespace) -> None:
         # Reversing the order cancels a steady drift in the speed of the machine.
         for setting in reversed(settings) if number % 2 else settings:
             with setting.profile(number + 1) if args.perf else contextlib.nullcontext():
-                window = setting.measure(rate, max(round(args.seconds / FLUSH_SECONDS), 1))
+                window = setting.measure(rate, args.seconds)
             windows[setting.name].append(window)
             times = ", ".join(f"{process} {used:.0f}" for process, used in window.cpu.items())
             print(f"round {number + 1}, {setting.name}: {window.rate:.0f} a second, {times} microseconds, p99 {window.p99_ms:.1f} ms", flush=True)
@@ -222,7 +206,7 @@ def measure(args: argparse.Namespace) -> None:
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--rounds", type=int, default=4, help="how often the overhead of each setting is measured")
-    parser.add_argument("--seconds", type=int, default=30, help=f"the length of one such window, rounded to flush intervals of {FLUSH_SECONDS} s")
+    parser.add_argument("--seconds", type=int, default=30, help="the length of one such window; a multiple of 5")
     parser.add_argument("--rate", type=float, help="transactions a second; by default, half of what the store achieves without a log")
     parser.add_argument("--program", default=TARGET.parent / "release" / "tikv-pitr")
     parser.add_argument("--perf", action="store_true", help="record a profile of the store in each window of the overhead; implies --keep for it")

@@ -118,6 +118,7 @@ def goals(settings: Settings) -> Iterator[tuple[str, str, float, Callable[[Usage
     yield "sidecar-restart", "listings of all regions besides audits", 2, lambda usage: (usage.total("regions") - usage.audited_regions) / settings.regions
     for case in ("dead-store", "new-coordinator", "pipelined"):
         yield case, "seconds until the checkpoint advances", 2 * settings.flush_seconds + 60, lambda usage: usage.recovery_seconds or 0
+    yield "paced", "seconds of the highest lag", 120, lambda usage: usage.recovery_seconds or 0
     yield "promotion", "seconds", 120, lambda usage: usage.seconds
     partitions = min(settings.regions, MAX_PARTITIONS)
     yield "restore", f"seconds for {partitions:,} partitions with {PROCESSORS} processors", settings.timeout_seconds, lambda usage: usage.seconds

@@ -15,7 +15,7 @@ from interop.benchmarks.scale_cluster import Coordinator, ScaleCluster, Usage
 CASES = (
     "idle", "snapshot", "writes", "new-coordinator", "dead-store", "pipelined",
     "sidecar-idle", "sidecar-writes", "sidecar-restart", "rolling-restart",
-    "promotion", "restore",
+    "paced", "promotion", "restore",
 )  # fmt: skip
 # Their counts are compared as rates.
 STEADY_CASES = ("idle", "writes", "sidecar-idle", "sidecar-writes")
@@ -41,7 +41,8 @@ class Cases:
 
     def serve(self, name: str, client: int, *flags: object) -> None:
         assert self.task
-        settings = f"log-backup.max-flush-interval={self.settings.flush_seconds}s", f"temp-path={self.cluster.place.path(name)}"
+        interval = "auto" if "--retention" in flags else f"{self.settings.flush_seconds}s"
+        settings = f"log-backup.max-flush-interval={interval}", f"temp-path={self.cluster.place.path(name)}"
         self.cluster.place.path(name).mkdir(exist_ok=True)
         addresses = "-s", self.cluster.archive(self.task), "--status-addr", f"127.0.0.1:{free_port()}"
         self.cluster.spawn(name, client, "serve", *addresses, *(f"--set={setting}" for setting in settings), *flags)
@@ -58,7 +59,7 @@ class Cases:
             self.task = None
         self.cluster.send("stop_imitating")
 
-    def protect(self, source: str) -> None:
+    def protect(self, source: str, *flags: str) -> None:
         """Returns once a log of this source has a snapshot and advances."""
         if self.source == source:
             return
@@ -84,7 +85,7 @@ class Cases:
             for store in range(2, self.settings.sidecars + 1):
                 self.start_sidecar(store)
         else:
-            self.serve("coordinator", 1)
+            self.serve("coordinator", 1, *flags)
         self.cluster.wait_for_checkpoint()
         self.source = source
 
@@ -127,6 +128,18 @@ class Cases:
 
     def idle(self, usage: Usage) -> None:
         self.steady(usage, "builtin", self.settings.idle_seconds)
+
+    def paced(self, usage: Usage) -> None:
+        """The coordinator requests the flushes of TiKV's own log. Reports the highest lag as the time until the checkpoint advances."""
+        self.source = None
+        self.protect("builtin", "--retention", "7d")
+        self.source, lags, until = None, [], time.time() + self.settings.audit_seconds
+        self.cluster.send({"write": self.settings.write_rate})
+        with self.measure(usage):
+            while time.time() < until:
+                lags.append(time.time() - (int(self.cluster.send("checkpoint")) >> 18) / 1000)
+                time.sleep(0.5)
+        usage.recovery_seconds = max(lags)
 
     def writes(self, usage: Usage) -> None:
         self.steady(usage, "builtin", self.settings.flush_seconds, self.settings.write_rate)

@@ -83,6 +83,9 @@ class TikvServer:
             own_log_backup=str(own_log_backup).lower(),
         ) + lines)
 
+    def use_default_flush_interval(self) -> None:
+        self.config.write_text(self.config.read_text().replace('max-flush-interval = "10s"', ""))
+
     def start(self) -> "TikvServer":
         self.process = self.place.spawn(self.name, server(), "--config", self.config, "--pd", self.pd)
         wait_until(f"{self.name} serves", self.start_seconds, self.answers)

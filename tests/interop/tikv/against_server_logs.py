@@ -32,7 +32,7 @@ class ServerLogs(WithTikv):
         setting = Setting(name, self.place, TARGET / "tikv-pitr")
         setting.start()
 
-        warnings = setting.measure(rate=5, flushes=3).warnings
+        warnings = setting.measure(rate=5, duration=30).warnings
         self.assertEqual(ours(warnings), [])
 
     def test_a_sidecar_causes_no_warning(self) -> None:

@@ -26,6 +26,7 @@ use pitr_cluster::tasks::Task;
 use pitr_foundation::Source;
 use pitr_foundation::time::Schedule;
 use pitr_jobs::{ByNeed, Routine};
+use pitr_operations::log::flush_pace::DEFAULT_FLUSH_SECONDS;
 use pitr_operations::preflight::Exception;
 use pitr_operations::retention::period::MIN_PERIOD;
 use pitr_storage::Location;
@@ -134,7 +135,8 @@ pub struct Config {
     /// Lag at which the coordinator pauses a task, so that GC is not blocked forever; at least 1m. It warns at a quarter of this lag, and
     /// asks all stores to flush at half of it. A task that is resumed with a larger lag has a quarter of the limit to catch up.
     pub pause_lag_limit: Span,
-    /// If TiKV writes the log: how long a checkpoint may stall before the coordinator resolves the locks of dead transactions.
+    /// If TiKV writes the log: how long a checkpoint may stall before the coordinator resolves the locks of dead transactions. Unless
+    /// it is set, it is at most four intervals of requested flushes.
     pub lock_standstill: Span,
     /// How often the coordinator reads the metrics of the stores to detect range deletes and ingested files, which no log contains. It then
     /// records the time and takes a snapshot; 0s: never.
@@ -201,6 +203,15 @@ pub struct Config {
     pub restore: RestoreConfig,
     #[serde(skip)]
     derived: DerivedIntervals,
+    /// `log-backup.max-flush-interval`, if it was set.
+    #[serde(skip)]
+    pub(crate) given_flush_interval: Option<Interval>,
+    /// Whether `lock-standstill` was set.
+    #[serde(skip)]
+    pub(crate) is_standstill_given: bool,
+    /// Whether `log-sorting.enable` was set.
+    #[serde(skip)]
+    pub(crate) is_sorting_given: bool,
     /// Collected while parsing, because they depend on how a duration was written.
     #[serde(skip)]
     duration_warnings: Vec<String>,
@@ -252,6 +263,9 @@ impl Default for Config {
             copy: CopyConfig::default(),
             restore: RestoreConfig::default(),
             derived: DerivedIntervals::default(),
+            given_flush_interval: None,
+            is_standstill_given: false,
+            is_sorting_given: false,
             duration_warnings: Vec::new(),
         }
     }
@@ -285,9 +299,10 @@ pub struct StorageConfig {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "kebab-case", default)]
 pub struct LogBackupConfig {
-    /// Maximum time between two flushes; at least 1s. A shorter interval loses less data with the cluster, and writes more objects. If TiKV
-    /// writes the log, set the interval in TiKV, and the same value here.
-    pub max_flush_interval: Span,
+    /// Maximum time between two flushes; at least 1s. A shorter interval loses less data with the cluster, and writes more objects. `auto`:
+    /// between 5s and 3m, by the number of stores and `retention`. If this is set neither here nor in TiKV, `auto` applies to the task in
+    /// `storage.url`, unless BR or a version up to 0.3.0 began its archive. `check` warns if TiKV's own log does not follow it.
+    pub max_flush_interval: Interval,
     /// Amount of buffered changes that starts an early flush, and the maximum size of a log file before compression; at least 64KiB. Memory
     /// use grows with it.
     pub file_size_limit: ByteSize,
@@ -295,10 +310,20 @@ pub struct LogBackupConfig {
     pub num_threads: usize,
 }
 
+impl LogBackupConfig {
+    /// The interval at which a store flushes without a request.
+    pub fn flush_interval(&self) -> Duration {
+        match self.max_flush_interval {
+            Interval::Auto => Duration::from_secs(DEFAULT_FLUSH_SECONDS),
+            Interval::Fixed(interval) => interval.get(),
+        }
+    }
+}
+
 impl Default for LogBackupConfig {
     fn default() -> Self {
         LogBackupConfig {
-            max_flush_interval: Span::from_secs(180),
+            max_flush_interval: Interval::Fixed(Span::from_secs(DEFAULT_FLUSH_SECONDS)),
             file_size_limit: ByteSize::mib(256),
             num_threads: 2,
         }
@@ -311,8 +336,8 @@ impl Default for LogBackupConfig {
 pub struct LogSortingConfig {
     /// Sort the log in the background once it is an hour old, like `log compact`. Restores and `view` read a long sorted log faster, and it
     /// takes up to twice the space. Each sidecar sorts the log of its store; if TiKV writes the log, the coordinator sorts all of it. It
-    /// uses up to 1GiB in `temp-path`. An explicit `false` differs from the default: it also turns off `log-sorting.volumes`, unless you
-    /// set that.
+    /// uses up to 1GiB in `temp-path`. By default, the coordinator sorts the log in `storage.url` while it requests its flushes. An explicit
+    /// `false` turns that off, and also `log-sorting.volumes` unless you set that.
     pub enable: bool,
     /// Sort the log in `storage.url` even without `log-sorting.enable`, if most of its changes belong to JuiceFS volumes. Otherwise
     /// `volumes ls` and `volumes history` read all changes to a volume.
@@ -376,8 +401,8 @@ impl GcDriverConfig {
             return refuse("gc-driver.enable", "true", rule);
         }
         // What is flushed too late is collected before it is in the archive.
-        if self.enable && log.max_flush_interval.get() > self.life_time.get() / 4 {
-            let value = log.max_flush_interval;
+        if self.enable && log.flush_interval() > self.life_time.get() / 4 {
+            let value = String::from(log.max_flush_interval);
             let rule = "at most a quarter of `gc-driver.life-time`";
             return refuse("log-backup.max-flush-interval", value, rule);
         }
@@ -613,10 +638,18 @@ impl Config {
         if !is_given("source") && self.store_id.is_none() && self.store_address.is_none() {
             self.source = Source::Builtin;
         }
-        if let Some(sorting) = given.get("log-sorting")
-            && sorting.get("enable").is_some()
-            && sorting.get("volumes").is_none()
-        {
+        let flush_interval = given
+            .get("log-backup")
+            .and_then(|log| log.get("max-flush-interval"));
+        self.given_flush_interval = flush_interval.map(|_| self.log_backup.max_flush_interval);
+        self.is_standstill_given = is_given("lock-standstill");
+        let sorting = |key| {
+            given
+                .get("log-sorting")
+                .and_then(|sorting| sorting.get(key))
+        };
+        self.is_sorting_given = sorting("enable").is_some();
+        if self.is_sorting_given && sorting("volumes").is_none() {
             self.log_sorting.volumes = self.log_sorting.enable;
         }
         // Rare snapshots rely on the checks in between.
@@ -778,13 +811,14 @@ impl Config {
             );
         }
         let log = &self.log_backup;
-        let interval = log.max_flush_interval;
         let size = log.file_size_limit;
-        at_least(
-            "log-backup.max-flush-interval",
-            interval,
-            Span::from_secs(1),
-        )?;
+        if let Interval::Fixed(interval) = log.max_flush_interval {
+            at_least(
+                "log-backup.max-flush-interval",
+                interval,
+                Span::from_secs(1),
+            )?;
+        }
         at_least("log-backup.file-size-limit", size, ByteSize::kib(64))?;
         if !(1..=64).contains(&log.num_threads) {
             return refuse("log-backup.num-threads", log.num_threads, "1 to 64");
@@ -999,7 +1033,7 @@ mod tests {
             "{SMALLEST}[log-backup]\nmax-flush-interval = \"1m 30s\"\nfile-size-limit = \"8MiB\"\n"
         );
         let log = Config::parse(&text).unwrap().log_backup;
-        assert_eq!(log.max_flush_interval, Span::from_secs(90));
+        assert_eq!(log.flush_interval().as_secs(), 90);
         assert_eq!(log.file_size_limit, ByteSize::mib(8));
     }
 

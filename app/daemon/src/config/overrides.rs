@@ -61,7 +61,7 @@ mod tests {
         flags.set_text("log-sorting.enable", "true");
         let config = Config::parse_with(file, &flags).unwrap();
         assert_eq!(config.pd_endpoints, ["b:2379"]);
-        assert_eq!(config.log_backup.max_flush_interval, Span::from_secs(5));
+        assert_eq!(config.log_backup.flush_interval().as_secs(), 5);
         assert_eq!(config.log_backup.num_threads, 4);
         assert!(config.log_sorting.enable);
         flags.set_text("retension", "7d");

@@ -188,7 +188,7 @@ async fn run_service(
         reporter: Arc::new(TaskReporter::new(&capture.cluster, &capture.reports)),
         host: capture.into_host(),
         settings: pitr_capture::Settings {
-            flush_interval: config.log_backup.max_flush_interval.get(),
+            flush_interval: config.log_backup.flush_interval(),
             file_size_limit: config.log_backup.file_size_limit.get(),
             threads: config.log_backup.num_threads,
             claim_renewal: config.claim_renewal.get(),

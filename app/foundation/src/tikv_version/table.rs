@@ -116,7 +116,7 @@ pub static NO_FLUSH_NOW: Limitation = Limitation {
     name: "no_flush_now",
     versions: &[Before((8, 5, 6))],
     what: "TiKV's own log backup cannot be asked to flush",
-    handling: "A planned switch to a standby waits for the next regular flush.",
+    handling: "TiKV's own interval limits the [recovery point](concepts/recovery-point.md), and `check` prints the setting to change. Commands and a planned switch wait for the next regular flush.",
     source: "`backup-stream/src/service.rs` lacks `FlushNow`",
 };
 

@@ -11,8 +11,10 @@ use pitr_authority::history::FORK_CODE;
 pub use pitr_capture::broken_task::GAP_CODE;
 use pitr_cluster::pd::is_history_lost;
 use pitr_cluster::tasks::Task;
+use pitr_coordinator::pacing::COORDINATOR_ID;
 use pitr_failure::{Advice, Code, Failure, NextCommand, advice, command};
 use pitr_format::Ts;
+use pitr_format::object_name::BACKUP_META;
 use pitr_foundation::cluster::members::{self, StoreStatus};
 use pitr_foundation::cluster::pause_key::Pause;
 use pitr_foundation::cluster::raw_keys::{self, RawKeys};
@@ -28,7 +30,7 @@ use pitr_timeline::recovery_window::{
 };
 use schemars::JsonSchema;
 use serde::Serialize;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use crate::log::job_reports::JobReports;
 use crate::log::long_term::LongTermStatus;
@@ -41,6 +43,8 @@ use crate::retention::pinned::PinnedData;
 const STORE_PATIENCE: Duration = Duration::from_secs(2);
 /// Timeout for the state of an archive: a dozen calls, one after the other.
 const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Enough to list some million files of snapshots.
+const LISTING_TIMEOUT: Duration = Duration::from_secs(1200);
 /// Tasks that are looked at a time.
 const AT_A_TIME: usize = 16;
 
@@ -337,7 +341,7 @@ impl ArchiveReading {
         newest_store: Option<u64>,
         limit: Duration,
     ) -> Result<Self, String> {
-        let reading = async {
+        let opening = async {
             let (storage, env) = (storage?, Default::default());
             let timeline = match newest_store {
                 Some(id) => Timeline::of(Archive::open_for_store(storage, env, id).await?).await?,
@@ -346,6 +350,16 @@ impl ArchiveReading {
             if timeline.info().backup_meta.is_none() {
                 archive_identity::check_presence(timeline.storage()).await?;
             }
+            Ok::<_, Failure>(timeline)
+        };
+        let late =
+            |limit: Duration| format!("the storage did not answer within {} s", limit.as_secs());
+        let timeline = timeout(limit, opening)
+            .await
+            .map_err(|_| late(limit))?
+            .map_err(|failure| failure.what)?;
+
+        let reading = async {
             Ok::<_, Failure>(ArchiveReading {
                 info: timeline.info().clone(),
                 facts: ArchiveFacts::read(&timeline).await?,
@@ -353,12 +367,21 @@ impl ArchiveReading {
                 archive: timeline.archive().clone(),
             })
         };
-        match timeout(limit, reading).await {
-            Ok(read) => read.map_err(|failure| failure.what),
-            Err(_) => Err(format!(
-                "the storage did not answer within {} s",
-                limit.as_secs()
-            )),
+        // Listing the snapshots takes a request for every thousand files, so it may continue while the storage responds.
+        let unresponsive = async {
+            loop {
+                sleep(limit / 2).await;
+                if timeout(limit / 2, timeline.storage().head(BACKUP_META))
+                    .await
+                    .is_err()
+                {
+                    return;
+                }
+            }
+        };
+        tokio::select! {
+            read = timeout(LISTING_TIMEOUT, reading) => read.map_err(|_| late(LISTING_TIMEOUT))?.map_err(|failure| failure.what),
+            () = unresponsive => Err(late(limit)),
         }
     }
 
@@ -486,6 +509,7 @@ async fn describe(
             .map(time::show),
         progress: progress
             .iter()
+            .filter(|(store_id, _)| *store_id != COORDINATOR_ID)
             .map(|(store_id, ts)| StoreProgress {
                 store_id: *store_id,
                 checkpoint: ts.get(),
@@ -534,3 +558,28 @@ pub(super) fn note_of_no_keys(ranges: &[RawRange], has_keys: Option<bool>) -> Op
 
 #[cfg(test)]
 pub mod fixture;
+
+#[cfg(test)]
+mod tests {
+    use pitr_storage::fault::{Call, Fault, FaultPlan, FaultyStorage, Rule};
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_long_listing_of_snapshots_is_no_outage() {
+        let archive = crate::fixture::log(Ts::new(1), true, ranges::everything()).await;
+        for (slow_prefix, expected) in [
+            ("bases/", None),
+            ("", Some("the storage did not answer within 10 s")),
+        ] {
+            let slow = Rule::always(Call::List, Fault::Delay(ARCHIVE_TIMEOUT * 20))
+                .on_names(move |name| name.starts_with(slow_prefix));
+            let storage = FaultyStorage::new(archive.clone(), FaultPlan::none().with(slow));
+
+            let read = ArchiveReading::read(Ok(storage.clone()), ARCHIVE_TIMEOUT).await;
+
+            assert_eq!(read.err().as_deref(), expected);
+            assert!(storage.counters().delays > 0);
+        }
+    }
+}

@@ -71,6 +71,17 @@ pub async fn read_all(
     iter(asked).buffered(AT_A_TIME).collect().await
 }
 
+/// Returns the longest flush interval of the stores that answer, and a store that has it.
+pub async fn longest_interval<'a>(
+    cluster: &Cluster,
+    stores: &'a [Store],
+) -> Option<(Duration, &'a Store)> {
+    let answers = read_all(cluster, stores).await.into_iter().zip(stores);
+    answers
+        .filter_map(|((_, answer), store)| Some((answer.ok()?.max_flush_interval?, store)))
+        .max_by_key(|(interval, _)| *interval)
+}
+
 /// Returns whether every store says that its own log backup is on, so that no sidecar can tail it.
 pub async fn is_on_everywhere(cluster: &Cluster, stores: &[Store]) -> bool {
     let answers = read_all(cluster, stores).await;

@@ -15,6 +15,8 @@ use pitr_format::object_name::LOCK_PROBE;
 use pitr_foundation::cluster::members::{self, Member, StoreStatus};
 use pitr_foundation::cluster::task_state::StateOnStore;
 use pitr_foundation::cluster::{Cluster, reachability, tidb};
+use pitr_foundation::juicefs::kept::Reach;
+use pitr_foundation::ranges::RawRange;
 use pitr_foundation::source::Source;
 use pitr_foundation::{storage, tikv_version, time};
 use pitr_proto::backup::{StreamBackupTaskInfo, StreamBackupTaskSecurityConfig};
@@ -24,7 +26,7 @@ use pitr_storage::{Location, SharedStorage, StorageErrorKind};
 use rustix::fs::{Access, access};
 use tokio::time::timeout;
 
-use super::capacity;
+use super::{capacity, flush_interval};
 use crate::log::lost_history;
 use crate::log::status::{self, TaskReport};
 use crate::preflight::report::{Report, Verdict};
@@ -62,6 +64,8 @@ pub struct Request {
     pub key: Option<ConfiguredKey>,
     /// The `snapshot-rate-limit` of a configuration file.
     pub snapshot_rate_limit: Option<u64>,
+    /// The `retention` of a configuration file.
+    pub retention: Option<Duration>,
 }
 
 /// The encryption settings of a configuration file.
@@ -181,7 +185,7 @@ async fn of_cluster(
         writers.check(report);
     }
     if tasks.have_state(StateOnStore::LoggedByTikv) {
-        of_flush_interval(report, cluster).await?;
+        flush_interval::check(report, cluster, &tasks.reports).await?;
     }
     let protection = Protection::of(&tasks.reports, None);
     match protection.judge() {
@@ -235,34 +239,24 @@ async fn of_cluster(
             ],
         );
     }
-    for volume in volumes::contents_of_logged(cluster, &registered, now, clouds).await? {
-        let name = format!("JuiceFS volume {:?}", volume.path);
-        match volume.warning {
-            None => report.add(name, volume.contents.to_string()),
-            Some(warning) => report.mend(name, Verdict::Warn, warning, KEEP_CONTENTS),
-        }
+    let mut logs = volumes::logs(cluster, &registered, now).await?;
+    if let Some(period) = request.retention {
+        logs.push((vec![RawRange::default()], Reach::Retention(period)));
+    }
+    for volume in volumes::contents_in(cluster, &logs, now, clouds).await? {
+        of_contents(report, volume);
     }
     tasks.show(report, cluster, clouds).await
 }
 
-/// How often the slowest TiKV flushes its own log. The setting of `serve` has no effect on that.
-async fn of_flush_interval(report: &mut Report, cluster: &Cluster) -> Result<(), Failure> {
-    let answers = own_log_backup::read_all(cluster, &cluster.tikv_stores().await?).await;
-    let intervals = answers
-        .into_iter()
-        .filter_map(|(_, answer)| answer.ok()?.max_flush_interval);
-    let Some(longest) = intervals.max() else {
-        return Ok(());
+fn of_contents(report: &mut Report, volume: volumes::LoggedVolume) {
+    let name = format!("JuiceFS volume {:?}", volume.path);
+    let Some(warning) = volume.warning else {
+        return report.add(name, volume.contents.to_string());
     };
-
-    let found = format!("TiKV flushes every {}", humantime::format_duration(longest));
-    if longest < LAG_LIMIT {
-        report.add("flush interval", found);
-    } else {
-        let action = "lower `log-backup.max-flush-interval` in TiKV's configuration: the lag exceeds its default limit between flushes";
-        report.mend("flush interval", Verdict::Warn, found, action);
-    }
-    Ok(())
+    let days = volume.reach.days() + 1;
+    let action = format!("{KEEP_CONTENTS}: `juicefs config META_URL --trash-days {days}`");
+    report.mend(name, Verdict::Warn, warning, action);
 }
 
 /// What other tools write past the logs, and what the logs lack since.

@@ -5,6 +5,7 @@ pub mod check;
 pub mod cluster_findings;
 pub mod copies;
 pub mod diagnose;
+mod flush_interval;
 pub mod health;
 pub mod protection;
 pub mod sidecar_status;

@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pitr_format::Ts;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::pace::QUIET_INTERVAL;
+use super::pace::{self, QUIET_INTERVAL};
 use crate::etcd::{EtcdClient, EtcdError};
 use crate::kv::{ColumnChangeReader, ColumnChanges, KvClient};
 
@@ -25,6 +25,7 @@ pub(crate) async fn watch(
     etcd: Arc<EtcdClient>,
     client: KvClient,
     poll_interval: Duration,
+    mut flushes: watch::Receiver<()>,
     readings: mpsc::Sender<Reading>,
 ) {
     let interval = poll_interval.clamp(MIN_INTERVAL, QUIET_INTERVAL);
@@ -38,13 +39,14 @@ pub(crate) async fn watch(
             ColumnChangeReader::new(client),
             Ok(ColumnChanges::default()),
         );
-        let mut pause = Duration::ZERO;
+        let (mut earliest, mut latest) = (Instant::now(), Instant::now());
         while readings.send(reading).await.is_ok() {
-            sleep(pause).await;
+            pace::wait(&mut flushes, earliest, latest).await;
             let began = Instant::now();
             reading = reader.read().await.map_err(|error| error.to_string());
             // All sidecars read the same region.
-            pause = (began.elapsed() * 10).clamp(interval, MAX_INTERVAL);
+            let pause = (began.elapsed() * 10).clamp(MIN_INTERVAL, MAX_INTERVAL);
+            (earliest, latest) = (Instant::now() + pause, Instant::now() + pause.max(interval));
         }
     };
     tokio::select! {

@@ -29,7 +29,7 @@ use parking_lot::Mutex;
 use pitr_budget::MemoryBudget;
 use pitr_format::{EncodedRange, RecordBatch, Ts};
 use pitr_proto::metapb;
-use tokio::sync::{Semaphore, mpsc};
+use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::Instant;
 
@@ -80,6 +80,7 @@ struct Shared {
     permits: Semaphore,
     budget: Arc<MemoryBudget>,
     max_interval: Duration,
+    flushes: watch::Receiver<()>,
     regions: AtomicU32,
     /// No backup is requested before this.
     backups_resume: Mutex<Instant>,
@@ -112,6 +113,7 @@ impl Poller {
         stores: Arc<StoreChannels>,
         store_id: u64,
         max_interval: Duration,
+        flushes: watch::Receiver<()>,
         budget: Arc<MemoryBudget>,
     ) -> Self {
         let (sender, events) = mpsc::channel(CONCURRENT_POLLS);
@@ -123,6 +125,7 @@ impl Poller {
                 permits: Semaphore::new(CONCURRENT_POLLS),
                 budget,
                 max_interval,
+                flushes,
                 regions: AtomicU32::new(0),
                 backups_resume: Mutex::new(Instant::now()),
                 tso: SharedRead::default(),

@@ -3,6 +3,8 @@
 use std::time::Duration;
 
 use pitr_format::Ts;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep_until};
 
 use super::reader::PAGE_RECORDS;
 use crate::kv::BACKUP_AGE;
@@ -15,6 +17,15 @@ pub(super) const QUIET_INTERVAL: Duration = Duration::from_secs(5);
 const INTERVAL_PER_REGION: Duration = Duration::from_millis(50);
 /// With two kinds of shared reads, a store with many polled regions sends PD one request a second.
 const MAX_READ_SPACING: Duration = Duration::from_secs(2);
+
+/// Waits until `latest`, or only until `earliest` if a flush is announced. Otherwise the age of the last poll would add to the lag.
+pub(super) async fn wait(flushes: &mut watch::Receiver<()>, earliest: Instant, latest: Instant) {
+    sleep_until(earliest.min(latest)).await;
+    tokio::select! {
+        Ok(()) = flushes.changed() => {}
+        () = sleep_until(latest) => {}
+    }
+}
 
 /// The intervals of one store.
 #[derive(Clone, Copy)]
@@ -55,6 +66,18 @@ impl Pace {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn an_announced_flush_shortens_one_wait() {
+        let (announcer, mut flushes) = watch::channel(());
+        announcer.send_replace(());
+
+        for expected in [SHORT_INTERVAL, QUIET_INTERVAL] {
+            let began = Instant::now();
+            wait(&mut flushes, began + SHORT_INTERVAL, began + QUIET_INTERVAL).await;
+            assert_eq!(began.elapsed(), expected);
+        }
+    }
 
     fn pace(max_seconds: u64, regions: u32) -> Pace {
         Pace {

@@ -10,12 +10,12 @@ use pitr_format::key::split_versioned;
 use pitr_format::write_cf::{WriteType, WriteView};
 use pitr_format::{EncodedRange, Ts, tidb_keys};
 use pitr_proto::kvrpcpb::KvPair;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::Instant;
 
 use super::reader::{PAGE_RECORDS, ReadError, RegionReader, successor, user_key};
 use super::segments::{self, Segment};
 use super::value_slots::ValueSlots;
-use super::{PollEvent, PollRequest, Shared};
+use super::{PollEvent, PollRequest, Shared, pace};
 use crate::cdc::{Batch, Commit, SubId};
 use crate::kv::{LockMode, resolve_locks};
 use crate::pd::is_history_lost;
@@ -72,8 +72,10 @@ impl RegionPoll {
 
     /// Polls until the task is aborted.
     pub async fn run(mut self) {
+        let mut flushes = self.shared.flushes.clone();
         loop {
             let started = Instant::now();
+            flushes.mark_unchanged();
             match self.poll().await {
                 Ok(()) => {}
                 Err(ReadError::Unavailable(reason)) => {
@@ -84,8 +86,14 @@ impl RegionPoll {
                 }
             }
             // A slow store gets a pause too.
-            let interval = self.shared.pace().interval(self.records());
-            sleep_until((started + interval).max(Instant::now() + interval / 2)).await;
+            let due = |records| {
+                let interval = self.shared.pace().interval(records);
+                (started + interval).max(Instant::now() + interval / 2)
+            };
+            // Before a flush, an empty range is polled like a small one.
+            let earliest = due(self.records().filter(|count| *count > 0));
+            let latest = due(self.records());
+            pace::wait(&mut flushes, earliest, latest).await;
         }
     }
 

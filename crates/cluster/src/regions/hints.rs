@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use tokio::sync::broadcast;
+use tokio::sync::{broadcast, watch};
 use tokio::time::Instant;
 
 /// Hints that may wait; older ones are dropped.
@@ -35,11 +35,17 @@ pub enum Hint {
 
 /// Hints for all trackers of a process; clones are the same.
 #[derive(Clone, Debug)]
-pub struct Hints(broadcast::Sender<Hint>);
+pub struct Hints {
+    leaders: broadcast::Sender<Hint>,
+    flushes: watch::Sender<()>,
+}
 
 impl Default for Hints {
     fn default() -> Self {
-        Hints(broadcast::Sender::new(WAITING))
+        Hints {
+            leaders: broadcast::Sender::new(WAITING),
+            flushes: watch::Sender::new(()),
+        }
     }
 }
 
@@ -47,11 +53,20 @@ impl Hints {
     /// Tells every tracker.
     pub fn tell(&self, hint: Hint) {
         // Without a tracker nobody needs it.
-        let _ = self.0.send(hint);
+        let _ = self.leaders.send(hint);
+    }
+
+    /// Makes the trackers poll now, because a flush is about to begin. Returns whether there is a tracker.
+    pub fn announce_flush(&self) -> bool {
+        self.flushes.send(()).is_ok()
+    }
+
+    pub(super) fn flushes(&self) -> watch::Receiver<()> {
+        self.flushes.subscribe()
     }
 
     pub(super) fn listen(&self) -> broadcast::Receiver<Hint> {
-        self.0.subscribe()
+        self.leaders.subscribe()
     }
 }
 

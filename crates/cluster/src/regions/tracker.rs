@@ -64,6 +64,7 @@ impl RegionTracker {
                 etcd,
                 KvClient::with_stores(stores.clone()),
                 options.poll_interval,
+                options.hints.flushes(),
                 readings,
             ));
         }
@@ -75,6 +76,7 @@ impl RegionTracker {
                 stores.clone(),
                 options.store_id,
                 options.poll_interval,
+                options.hints.flushes(),
                 options.cdc.budget.clone(),
             ),
             stores,

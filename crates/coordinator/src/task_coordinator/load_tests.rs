@@ -65,6 +65,7 @@ impl Rig {
             tasks,
             authority: candidate.authority().await.unwrap(),
             options: options(),
+            archives: None,
             condition: candidate.condition(),
             endpoints: watch::channel(Arc::new(vec![endpoint])).1,
             status: watch::channel(Default::default()).0,

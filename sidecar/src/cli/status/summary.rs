@@ -80,8 +80,15 @@ fn schedule(interval: SnapshotInterval) -> String {
 
 fn facts(task: &TaskReport) -> Vec<String> {
     let archive = &task.archive;
+    let pace = task
+        .job_reports
+        .flush_pace()
+        .map(|pace| format!("; the stores flush {pace}"));
     let mut lines = vec![
-        field("lag", format!("{:.1} s", task.lag_seconds)),
+        field(
+            "lag",
+            format!("{:.1} s{}", task.lag_seconds, pace.unwrap_or_default()),
+        ),
         field("stores", count_states(&task.stores)),
         field("coordinator", task.job_reports.coordinator_line()),
     ];

@@ -41,9 +41,12 @@ func removePlaceholder(value *[]byte) {
 	}
 }
 
+// orderly turns off stalled and abandoned transactions.
+var orderly bool
+
 // sometimesStall keeps transactions half done, so that flushes and faults meet them in each phase.
 func sometimesStall() {
-	if rand.Intn(50) == 0 {
+	if !orderly && rand.Intn(50) == 0 {
 		time.Sleep(time.Duration(rand.Intn(4000)) * time.Millisecond)
 	}
 }

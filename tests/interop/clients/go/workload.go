@@ -44,6 +44,7 @@ func runWorkload(client *txnkv.Client, args []string) error {
 	rate := flags.Float64("rate", 5, "transactions per second, at most")
 	firstBytes := flags.Int("first-bytes", 256, "keys begin with a byte below this one")
 	quiet := flags.Bool("quiet", false, "only insert single keys, without locks")
+	flags.BoolVar(&orderly, "orderly", false, "neither stall nor abandon transactions")
 	names := flags.String("protocols", "optimistic/2pc", "a list of optimistic|pessimistic/2pc|async_commit|1pc and pipelined, with commas")
 	if err := flags.Parse(args); err != nil {
 		return err
@@ -132,7 +133,7 @@ func (w worker) transact(protocol string, wide bool) (committed bool, err error)
 		return false, err
 	}
 	w.journal.append(intent{txn.StartTS(), protocol, hex.EncodeToString(own), fingerprints(changes)})
-	outcome := commit(txn, protocol, protocol != pipelined && w.oneIn(20))
+	outcome := commit(txn, protocol, !orderly && protocol != pipelined && w.oneIn(20))
 	w.journal.append(outcome)
 	return outcome.Outcome == acknowledged, nil
 }

@@ -72,7 +72,7 @@ impl CapturedStores {
         blockers: CheckpointBlockers,
         lost: mpsc::Sender<Interruption>,
     ) -> Self {
-        let interval = capture.settings.log_backup.max_flush_interval.get();
+        let interval = capture.settings.log_backup.flush_interval();
         CapturedStores {
             capture: capture.clone(),
             ranges,
@@ -118,8 +118,7 @@ impl CapturedStores {
                     self.capture.env.spill.clone(),
                 )
             },
-            poll_interval: self.capture.settings.log_backup.max_flush_interval.get()
-                / POLLS_PER_FLUSH,
+            poll_interval: self.capture.settings.log_backup.flush_interval() / POLLS_PER_FLUSH,
             etcd: Some(self.capture.cluster.etcd.clone()),
             first_sub: self.begun * SUBSCRIPTION_IDS + 1,
             hints: self.capture.hints.clone(),

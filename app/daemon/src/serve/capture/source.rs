@@ -105,7 +105,7 @@ impl Source for ChangeStream {
 
     /// Fails if flushes are too rare for the history that GC leaves.
     async fn check_start(&mut self, now: Ts) -> Result<(), Interruption> {
-        let interval = self.capture.settings.log_backup.max_flush_interval.get();
+        let interval = self.capture.settings.log_backup.flush_interval();
         let cluster = &self.capture.cluster;
         let frequent = juicefs::refuse_rare_flushes(cluster, &self.task.ranges, now, interval);
         Ok(self.preflight.require(&FREQUENT_FLUSHES, frequent.await)?)
@@ -180,8 +180,7 @@ impl Source for ChangeStream {
 impl ChangeStream {
     /// Returns what holds the checkpoint, if it lags by more than two flushes.
     fn held_by(&self, feed: &Feed, now: Ts, failure: Option<&str>) -> Option<HeldBy> {
-        let usual =
-            self.capture.settings.log_backup.max_flush_interval.get() * 2 + Duration::from_secs(5);
+        let usual = self.capture.settings.log_backup.flush_interval() * 2 + Duration::from_secs(5);
         let lowest = feed.frontier().lowest()?;
         let blocker = self.blockers.held_by(lowest, now, usual, failure)?;
         if !blocker.is_served_elsewhere {

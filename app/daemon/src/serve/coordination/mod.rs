@@ -5,6 +5,7 @@ pub(super) mod archive_claims;
 mod assigned_jobs;
 mod blind_stores;
 mod import_gaps;
+mod pacing;
 mod peers;
 mod pending_checkpoints;
 mod precedence;
@@ -81,7 +82,7 @@ impl Coordination {
         let options = Options {
             id: daemon.to_owned(),
             policy: Policy {
-                flush_interval: config.log_backup.max_flush_interval.get(),
+                flush_interval: config.log_backup.flush_interval(),
                 lag_limit: config.pause_lag_limit.get(),
                 standstill: resolves_locks.then(|| config.lock_standstill.get()),
             },
@@ -111,6 +112,11 @@ impl Coordination {
                 locks: locks(cluster, LockMode::GcRollback, None),
             }),
         };
+        let archives = Arc::new(pacing::Archives {
+            cluster: cluster.clone(),
+            open_storage: storage::opener(config),
+            shortens_standstill: !config.is_standstill_given,
+        });
         let precedence = Precedence::new(config, cluster, daemon);
         let jobs = AssignedJobs {
             etcd: cluster.etcd.clone(),
@@ -121,7 +127,7 @@ impl Coordination {
         let (cluster, reports) = (cluster.clone(), reports.clone());
         let running = tokio::spawn(async move {
             let announcing = precedence.run(inbox.clone());
-            let standing = stand_for_election(cluster, options, jobs, reports, inbox);
+            let standing = stand_for_election(cluster, options, archives, jobs, reports, inbox);
             tokio::join!(announcing, standing);
         });
         Coordination {
@@ -156,6 +162,7 @@ impl Coordination {
 async fn stand_for_election(
     cluster: Cluster,
     options: Options,
+    archives: Arc<pacing::Archives>,
     jobs: AssignedJobs,
     reports: Reports,
     mut stop: watch::Receiver<bool>,
@@ -169,7 +176,8 @@ async fn stand_for_election(
         }
 
         let (pd, etcd) = (cluster.pd.clone(), cluster.etcd.clone());
-        let coordinator = Coordinator::new(pd, etcd, cluster.tasks.clone(), options.clone());
+        let coordinator = Coordinator::new(pd, etcd, cluster.tasks.clone(), options.clone())
+            .with_pacing(archives.clone());
         let (resign, resigned) = watch::channel(false);
         let end_of_turn = async {
             let mut running = JoinSet::new();

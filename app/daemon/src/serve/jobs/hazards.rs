@@ -24,8 +24,7 @@ fn interval(runner: &JobRunner) -> Duration {
     runner
         .config
         .log_backup
-        .max_flush_interval
-        .get()
+        .flush_interval()
         .clamp(FIRST_PAUSE, MAX_INTERVAL)
 }
 

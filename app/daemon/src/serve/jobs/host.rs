@@ -14,6 +14,7 @@ use pitr_foundation::cluster::members::{self, StoreStatus};
 use pitr_foundation::ranges::RawRange;
 use pitr_foundation::storage::{keys_of_task, uri_of_task};
 use pitr_jobs::{Answer, Host, Load, Part, SourceCluster, Workspace};
+use pitr_operations::log::flush_pace::FlushPace;
 use pitr_operations::log::job_reports::JobStatus;
 use pitr_operations::snapshot::backup::{Progress, Request, SnapshotReport};
 use pitr_operations::snapshot::due;
@@ -34,6 +35,7 @@ pub(super) struct TaskHost {
     pub task: Task,
     pub results: Arc<JobResults>,
     pub snapshot_rate_limit: Option<u64>,
+    pub flush_pace: Arc<parking_lot::Mutex<Option<FlushPace>>>,
     summary_turn: Arc<Mutex<()>>,
 }
 
@@ -51,6 +53,7 @@ impl TaskHost {
             task,
             results,
             snapshot_rate_limit: None,
+            flush_pace: Arc::default(),
             summary_turn: Arc::default(),
         }
     }
@@ -115,14 +118,18 @@ impl SourceCluster for TaskHost {
             rate_limit: Arc::new(self.snapshot_rate_limit.unwrap_or_default().into()),
             written_by: format!("tikv-pitr {}", env!("CARGO_PKG_VERSION")),
         };
-        due::protect(
+        let taken = due::protect(
             &self.runner.cluster,
             request,
             Some(max_age),
-            self.runner.config.log_backup.max_flush_interval.get(),
+            self.runner.config.log_backup.flush_interval(),
             &Progress::default(),
         )
-        .await
+        .await?;
+        if taken.is_some() {
+            tokio::spawn(super::flush_pace::request_first_checkpoint(self.clone()));
+        }
+        Ok(taken)
     }
 }
 
@@ -130,6 +137,13 @@ impl SourceCluster for TaskHost {
 impl Host for TaskHost {
     fn task_name(&self) -> &str {
         &self.task.name
+    }
+
+    fn requested_flush_seconds(&self) -> Option<u64> {
+        self.flush_pace
+            .lock()
+            .filter(|pace| pace.requested)
+            .map(|pace| pace.interval_seconds)
     }
 
     fn ranges(&self) -> &[RawRange] {

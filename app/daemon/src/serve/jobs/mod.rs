@@ -8,6 +8,8 @@
 //! | [`LogSorting`] | the sidecar of each store, and that candidate for what they left |
 
 mod copy;
+mod default_sorting;
+mod flush_pace;
 mod hazards;
 mod host;
 mod memory;
@@ -45,6 +47,7 @@ use super::reporting::Reports;
 use crate::config::Config;
 use crate::storage;
 use copy::CopyJob;
+use default_sorting::DefaultSorting;
 use hazards::{PlaintextCheck, VersionCheck};
 use host::{SnapshotReporting, TaskHost};
 use memory::JobMemory;
@@ -103,7 +106,7 @@ impl JobRunner {
             .config
             .with_snapshot_interval(merged.snapshot_interval);
         let is_protected = config.protects(task);
-        let flush_interval = config.log_backup.max_flush_interval.get();
+        let flush_interval = config.log_backup.flush_interval();
         let verify_interval = config.verify_restore_interval_of(task);
 
         let snapshots = Snapshots::new(
@@ -165,6 +168,8 @@ impl JobRunner {
                     flush_interval,
                 )
             });
+        let paced_sorting =
+            (is_protected && !config.is_sorting_given).then(|| runner.sorting_limits());
         let _reporting = SnapshotReporting::start(&host);
         tokio::join!(
             host.repeat(
@@ -189,10 +194,14 @@ impl JobRunner {
             host.repeat(Upkeep::Index, Some(Index::new(flush_interval))),
             host.repeat(Upkeep::KeyRing, key_ring),
             host.repeat(Upkeep::Sorting, sorting),
-            host.repeat(Upkeep::Sorting, volume_sorting),
+            host.repeat(
+                Upkeep::Sorting,
+                DefaultSorting::new(volume_sorting, paced_sorting)
+            ),
             host.repeat(Upkeep::Versions, Some(VersionCheck::new(runner, task))),
             host.repeat(Upkeep::Plaintext, Some(PlaintextCheck::new(runner, task))),
             host.repeat(Upkeep::Copy, copy),
+            flush_pace::follow(&host, &merged, routine),
             record::publish(&host, settings),
         );
     }
@@ -221,7 +230,7 @@ impl JobRunner {
             shown,
             open,
             merged.retention_seconds.map(Duration::from_secs),
-            config.log_backup.max_flush_interval.get(),
+            config.log_backup.flush_interval(),
         ))
     }
 

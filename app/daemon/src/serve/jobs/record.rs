@@ -26,20 +26,21 @@ pub(super) async fn previous(cluster: &Cluster, task: &Task, store_id: Option<u6
 }
 
 /// Records the results until the future is dropped. It does not wait for any job, so it also reports those that hang.
-pub(super) async fn publish(host: &TaskHost, settings: JobSettings) {
+pub(super) async fn publish(host: &TaskHost, mut settings: JobSettings) {
     let (cluster, task) = (&host.runner.cluster, &host.task);
     let daemon = host.runner.reports.board.snapshot().daemon;
     let mut written = None;
     let mut written_at = Instant::now();
 
     loop {
+        settings.flush_pace = *host.flush_pace.lock();
         let record = JobRecord {
             start_ts: task.info.start_ts,
             daemon: daemon.clone(),
             settings: settings.clone(),
             jobs: host.results.statuses(time::local_now()),
         };
-        let outline = Some(outline(&record.jobs));
+        let outline = Some((outline(&record.jobs), settings.flush_pace));
 
         if outline != written || written_at.elapsed() >= WRITE_INTERVAL {
             match record.write(cluster, task, host.results.store_id).await {

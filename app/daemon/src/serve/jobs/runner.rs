@@ -84,7 +84,7 @@ impl TaskHost {
     /// Waits until `pause` has passed on this machine or on PD. The ages of snapshots are measured by PD, and the timers of a machine
     /// stand still while it is suspended.
     async fn wait(&self, pause: Duration) {
-        let step = CLOCK_INTERVAL.min(self.runner.config.log_backup.max_flush_interval.get());
+        let step = CLOCK_INTERVAL.min(self.runner.config.log_backup.flush_interval());
         if pause <= step {
             return sleep(pause).await;
         }

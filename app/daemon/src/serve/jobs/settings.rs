@@ -1,6 +1,6 @@
 //! Merges the settings of the processes that have `-s` for one archive, toward keeping more. Only one of them runs the jobs.
 //!
-//! A process without a setting has no opinion on it. Periods and counts are merged by their maximum, the interval and the rate
+//! A process without a setting has no opinion on it. Periods and counts are merged by their maximum, the intervals and the rate
 //! limit of snapshots by their minimum. Work that needs credentials or a schedule of another process is not taken over, but reported.
 
 use std::net::SocketAddr;
@@ -25,13 +25,14 @@ pub(in crate::serve) struct Settings {
     /// Weeks, months and years.
     keep: [Option<u32>; 3],
     timezone: Option<String>,
-    copy: Option<String>,
+    pub copy: Option<String>,
     pub copy_retention_seconds: Option<u64>,
     br_backups: Option<String>,
     derives_snapshots: bool,
     verifies: bool,
     pub snapshot_interval: Option<Interval>,
     pub snapshot_rate_limit: Option<u64>,
+    pub flush_interval: Option<Interval>,
 }
 
 impl Settings {
@@ -48,6 +49,7 @@ impl Settings {
             br_backups: config.br_backups.clone().map(String::from),
             snapshot_interval: config.given_snapshot_interval(),
             snapshot_rate_limit: config.snapshot_rate(),
+            flush_interval: config.given_flush_interval,
             derives_snapshots: config.snapshot_from_archive_after.is_some(),
             verifies: !config.verify_restore_interval_of(task).is_zero(),
         })
@@ -73,12 +75,8 @@ impl Settings {
             merged.retention_seconds = merged.retention_seconds.max(other.retention_seconds);
             merged.keep = std::array::from_fn(|unit| merged.keep[unit].max(other.keep[unit]));
             merged.timezone = merged.timezone.or(other.timezone.clone());
-            let intervals = [merged.snapshot_interval, other.snapshot_interval];
-            // A fixed interval is a promise, which `auto` would not keep.
-            merged.snapshot_interval = intervals
-                .into_iter()
-                .flatten()
-                .min_by_key(|interval| (*interval == Interval::Auto, *interval));
+            merged.snapshot_interval = shorter([merged.snapshot_interval, other.snapshot_interval]);
+            merged.flush_interval = shorter([merged.flush_interval, other.flush_interval]);
             let limits = [merged.snapshot_rate_limit, other.snapshot_rate_limit];
             merged.snapshot_rate_limit = limits.into_iter().flatten().min();
             if other.copy == merged.copy {
@@ -195,6 +193,14 @@ impl Settings {
         }
         flags
     }
+}
+
+/// A fixed interval is a promise, which `auto` would not keep.
+fn shorter(intervals: [Option<Interval>; 2]) -> Option<Interval> {
+    intervals
+        .into_iter()
+        .flatten()
+        .min_by_key(|interval| (*interval == Interval::Auto, *interval))
 }
 
 #[cfg(test)]

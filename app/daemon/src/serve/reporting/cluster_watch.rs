@@ -22,7 +22,7 @@ pub(in crate::serve) fn start(
     cluster: &Cluster,
     reports: &Reports,
 ) -> BackgroundTask {
-    let flush_interval = config.log_backup.max_flush_interval.get();
+    let flush_interval = config.log_backup.flush_interval();
     let interval = flush_interval.clamp(MIN_INTERVAL, MAX_INTERVAL);
     BackgroundTask::spawn(watch(cluster.clone(), reports.clone(), interval))
 }

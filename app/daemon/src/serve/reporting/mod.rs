@@ -39,7 +39,7 @@ impl Reports {
     pub fn new(config: &Config, security: &Security) -> Result<Self, Failure> {
         let metrics = Metrics::new(security.clone())
             .map_err(|error| Failure::from_error(Code::Internal, &error))?;
-        metrics.show_flush_interval(config.log_backup.max_flush_interval.get());
+        metrics.show_flush_interval(config.log_backup.flush_interval());
         metrics.show_restore_time_limit(config.restore_time_limit.get());
         if config.pd_endpoints.is_empty() {
             metrics.hide_tasks();

@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::abandoned;
 use super::record::{JOBS, JobRecord, key, lock_key};
 use super::status::{AUDIT_JOB, COMPLETENESS_JOB, JobSettings, JobStatus, VERIFICATION_JOB};
+use crate::log::flush_pace::FlushPace;
 
 /// The `serve` process that is elected to coordinate.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -130,6 +131,13 @@ impl JobReports {
         };
 
         format!("{text}; {missing}")
+    }
+
+    /// Returns how often the stores flush, if that is known and a coordinator runs.
+    pub fn flush_pace(&self) -> Option<FlushPace> {
+        self.coordinator
+            .as_ref()
+            .and(self.job_settings.as_ref()?.flush_pace)
     }
 
     /// Describes the retention period, if it is known.

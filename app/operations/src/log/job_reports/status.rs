@@ -7,6 +7,8 @@ use pitr_foundation::time::{self, Shown};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::log::flush_pace::FlushPace;
+
 /// The name of the job that takes snapshots of the cluster.
 pub const SNAPSHOT_JOB: &str = "cluster_snapshots";
 /// The name of the job that compares the log with the cluster.
@@ -142,6 +144,9 @@ pub struct JobSettings {
     /// The `snapshot-rate-limit`, in bytes a second for each store.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub snapshot_rate_limit: Option<u64>,
+    /// How often the stores flush; absent until that is chosen.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub flush_pace: Option<FlushPace>,
 }
 
 /// A setting that starts a job.

@@ -1,0 +1,140 @@
+//! Keeps the [`FlushPace`] of a task up to date. It depends on the merged settings, so the process that runs the jobs chooses it. The
+//! coordinator and `status` read it from the record of the jobs.
+
+use std::time::Duration;
+
+use pitr_failure::Failure;
+use pitr_format::meta_index::position;
+use pitr_format::object_name::META_DIR;
+use pitr_foundation::cluster::flush;
+use pitr_foundation::tikv_version::table::NO_FLUSH_NOW;
+use pitr_foundation::{Source, time};
+use pitr_jobs::{Host, Routine, SourceCluster, read_catalog};
+use pitr_operations::log::flush_pace::{
+    DEFAULT_FLUSH_SECONDS, Facts, FlushLimit, FlushPace, OwnLog, RetainedLog, Setting, meta_budget,
+};
+use pitr_operations::preflight::own_log_backup;
+use tokio::time::{sleep, timeout};
+
+use super::host::TaskHost;
+use super::settings::Settings;
+use crate::config::Interval;
+
+/// The pause doubles up to its maximum: at first, stores may be starting and no meta shows its size.
+const FIRST_PAUSE: Duration = Duration::from_secs(15);
+const MAX_PAUSE: Duration = Duration::from_secs(600);
+const FIRST_CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(60);
+const SAMPLED_METAS: usize = 500;
+
+/// Runs until the future is dropped, unless the settings alone decide.
+pub(super) async fn follow(host: &TaskHost, merged: &Settings, routine: Routine) {
+    let config = &host.runner.config;
+    let setting = match merged.flush_interval.or(config.given_flush_interval) {
+        None => Setting::Unset,
+        Some(Interval::Auto) => Setting::Auto,
+        Some(Interval::Fixed(interval)) if config.source != Source::Builtin => {
+            let seconds = interval.get().as_secs();
+            *host.flush_pace.lock() = Some(FlushPace::unrequested(seconds, FlushLimit::Setting));
+            return;
+        }
+        Some(Interval::Fixed(interval)) => Setting::Fixed(interval.get().as_secs()),
+    };
+
+    let mut pause = FIRST_PAUSE;
+    loop {
+        match read_facts(host, merged, routine, setting).await {
+            Ok(facts) => {
+                let pace = FlushPace::choose(&facts);
+                if host.flush_pace.lock().replace(pace) != Some(pace) {
+                    tracing::info!(task = host.task.name, "the stores flush {pace}");
+                }
+            }
+            Err(failure) => {
+                tracing::info!(
+                    task = host.task.name,
+                    reason = failure.one_line(),
+                    "the flush interval is not updated"
+                );
+                pause = FIRST_PAUSE;
+            }
+        }
+        sleep(pause).await;
+        pause = MAX_PAUSE.min(pause * 2);
+    }
+}
+
+/// A new log protects nothing until its first checkpoint, so that does not wait for the default interval.
+pub(super) async fn request_first_checkpoint(host: TaskHost) {
+    let (config, start) = (&host.runner.config, host.task.info.start_ts);
+    if !config.protects(&host.task)
+        || matches!(config.given_flush_interval, Some(Interval::Fixed(_)))
+    {
+        return;
+    }
+    let requesting = flush::repeat(|| async {
+        let is_missing = host
+            .checkpoint()
+            .await
+            .is_ok_and(|at| at.is_none_or(|at| at.get() <= start));
+        !is_missing || flush::request(&host.runner.cluster).await
+    });
+    let _ = timeout(FIRST_CHECKPOINT_TIMEOUT, requesting).await;
+}
+
+async fn read_facts(
+    host: &TaskHost,
+    merged: &Settings,
+    routine: Routine,
+    setting: Setting,
+) -> Result<Facts, Failure> {
+    let (cluster, storage) = (&host.runner.cluster, host.open_archive()?);
+    let (stores, now) = (cluster.tikv_stores().await?, cluster.now().await?);
+    let catalog = read_catalog(host).await?;
+
+    let mut own_log = None;
+    if host.runner.config.source == Source::Builtin {
+        let longest = own_log_backup::longest_interval(cluster, &stores).await;
+        own_log = Some(OwnLog {
+            seconds: longest.map_or(DEFAULT_FLUSH_SECONDS, |(interval, _)| interval.as_secs()),
+            takes_requests: !stores
+                .iter()
+                .any(|store| NO_FLUSH_NOW.affects(&store.version)),
+        });
+    }
+
+    // Pins, a schedule of snapshots or a failing job may retain more than the settings suggest.
+    let age = catalog.start.as_ref().map_or(0, |start| {
+        time::lag(now, start.start_ts.max(catalog.truncated_to)).as_secs()
+    });
+    let cadence = routine.cadence(&catalog);
+    let snapshot_seconds = cadence
+        .max_snapshot_seconds
+        .unwrap_or(cadence.snapshot_seconds);
+    let retained = |uri: &str, period: Option<u64>| RetainedLog {
+        budget: meta_budget(uri),
+        seconds: period.map(|period| period.saturating_add(snapshot_seconds).max(age)),
+    };
+    let mut logs = vec![retained(&storage.uri(), merged.retention_seconds)];
+    logs.extend(
+        merged
+            .copy
+            .iter()
+            .map(|url| retained(url, merged.copy_retention_seconds)),
+    );
+
+    let mut meta_bytes = 0;
+    if merged.retention_seconds.is_some() {
+        let after = position(now.earlier(MAX_PAUSE.as_millis() as u64));
+        let metas = storage.list_after(META_DIR, &after, SAMPLED_METAS).await?;
+        meta_bytes =
+            metas.iter().map(|meta| meta.object.size).sum::<u64>() / metas.len().max(1) as u64;
+    }
+    Ok(Facts {
+        setting,
+        is_new_archive: catalog.upkeep.snapshots_by_need,
+        own_log,
+        stores: stores.len() as u64,
+        meta_bytes,
+        logs,
+    })
+}

@@ -1,0 +1,329 @@
+//! Chooses how often the stores flush a task. Each flush adds a meta, and `br restore point` lists and reads all that are retained.
+
+use std::fmt;
+use std::time::Duration;
+
+use pitr_foundation::tikv_version::table::NO_FLUSH_NOW;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+/// The interval of TiKV and of a sidecar, unless it is set.
+pub const DEFAULT_FLUSH_SECONDS: u64 = 180;
+const MIN_SECONDS: u64 = 5;
+/// Beyond this, requests gain little: TiKV flushes after four fifths of its interval.
+const MAX_REQUESTED_SECONDS: u64 = 120;
+/// A meta grows with the regions of its store, even if it is empty.
+const META_BYTES_PER_SECOND: u64 = 16 << 10;
+
+/// Returns how many metas a storage should retain at most.
+pub fn meta_budget(uri: &str) -> u64 {
+    // Directories and Azure read all names for each partial listing.
+    match uri.split_once("://") {
+        Some(("s3" | "gcs" | "gs", _)) => 1_500_000,
+        Some(("azure" | "azblob", _)) => 20_000,
+        _ => 250_000,
+    }
+}
+
+/// The value of `log-backup.max-flush-interval`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Setting {
+    /// None was given.
+    Unset,
+    /// `auto`.
+    Auto,
+    /// This many seconds, for TiKV's own log. A sidecar applies it by itself.
+    Fixed(u64),
+}
+
+/// The archive, or its copy.
+#[derive(Clone, Copy, Debug)]
+pub struct RetainedLog {
+    /// See [`meta_budget`].
+    pub budget: u64,
+    /// How much log it retains; `None` if nothing is deleted.
+    pub seconds: Option<u64>,
+}
+
+/// The stores, if TiKV writes the log.
+#[derive(Clone, Copy, Debug)]
+pub struct OwnLog {
+    /// Their longest `log-backup.max-flush-interval`.
+    pub seconds: u64,
+    /// Whether all of them flush on request.
+    pub takes_requests: bool,
+}
+
+/// The inputs of [`FlushPace::choose`].
+#[derive(Clone, Debug)]
+pub struct Facts {
+    /// The setting of `serve`.
+    pub setting: Setting,
+    /// Whether a version after 0.3.0 began the archive. Requests cost money, so an upgrade adds none.
+    pub is_new_archive: bool,
+    /// `None` with sidecars.
+    pub own_log: Option<OwnLog>,
+    /// The number of stores.
+    pub stores: u64,
+    /// The average size of a recent meta.
+    pub meta_bytes: u64,
+    /// The archive and its copy.
+    pub logs: Vec<RetainedLog>,
+}
+
+/// Why flushes are not more frequent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum FlushLimit {
+    /// This is the shortest automatic interval.
+    Minimum,
+    /// `log-backup.max-flush-interval` is set in `serve` or in TiKV.
+    Setting,
+    /// The number of retained metas.
+    ObjectBudget,
+    /// The size of the metas.
+    MetaSize,
+    /// The archive or its copy has no retention period.
+    NoRetention,
+    /// BR or a version up to 0.3.0 began the archive.
+    OlderArchive,
+    /// A TiKV cannot flush on request.
+    TikvVersion,
+    /// A later version has chosen the interval.
+    #[serde(other)]
+    Unknown,
+}
+
+/// How often the stores flush a task.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct FlushPace {
+    /// The time between two flushes of a store.
+    pub interval_seconds: u64,
+    /// Whether the coordinator requests them. Otherwise each store follows its own interval.
+    pub requested: bool,
+    /// Why they are not more frequent.
+    pub limited_by: FlushLimit,
+    /// The shorter interval that would apply if it were set in TiKV.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub wanted_seconds: Option<u64>,
+}
+
+impl FlushPace {
+    /// The stores follow their own interval.
+    pub fn unrequested(interval_seconds: u64, limited_by: FlushLimit) -> Self {
+        FlushPace {
+            interval_seconds,
+            requested: false,
+            limited_by,
+            wanted_seconds: None,
+        }
+    }
+
+    /// Chooses the pace.
+    pub fn choose(facts: &Facts) -> Self {
+        let own = facts
+            .own_log
+            .map_or(DEFAULT_FLUSH_SECONDS, |log| log.seconds);
+        let (wanted, limited_by) = match facts.setting {
+            Setting::Fixed(seconds) => (seconds, FlushLimit::Setting),
+            Setting::Unset if own != DEFAULT_FLUSH_SECONDS => (own, FlushLimit::Setting),
+            Setting::Unset if !facts.is_new_archive => (own, FlushLimit::OlderArchive),
+            Setting::Unset | Setting::Auto => within_budget(facts),
+        };
+        if wanted >= own {
+            return Self::unrequested(
+                own,
+                if wanted > own {
+                    FlushLimit::Setting
+                } else {
+                    limited_by
+                },
+            );
+        }
+
+        let obstacle = if facts.own_log.is_some_and(|log| !log.takes_requests) {
+            FlushLimit::TikvVersion
+        } else if !facts.is_new_archive && facts.setting != Setting::Auto {
+            FlushLimit::OlderArchive
+        } else {
+            return FlushPace {
+                requested: true,
+                ..Self::unrequested(wanted, limited_by)
+            };
+        };
+        FlushPace {
+            wanted_seconds: Some(wanted),
+            ..Self::unrequested(own, obstacle)
+        }
+    }
+}
+
+fn within_budget(facts: &Facts) -> (u64, FlushLimit) {
+    let mut limits = vec![(
+        facts.meta_bytes / META_BYTES_PER_SECOND,
+        FlushLimit::MetaSize,
+    )];
+    for log in &facts.logs {
+        let Some(seconds) = log.seconds else {
+            return (DEFAULT_FLUSH_SECONDS, FlushLimit::NoRetention);
+        };
+        limits.push((
+            facts.stores.saturating_mul(seconds).div_ceil(log.budget),
+            FlushLimit::ObjectBudget,
+        ));
+    }
+    match limits.into_iter().max_by_key(|(seconds, _)| *seconds) {
+        Some((seconds, limit)) if seconds > MAX_REQUESTED_SECONDS => (DEFAULT_FLUSH_SECONDS, limit),
+        Some((seconds, limit)) if seconds > MIN_SECONDS => (seconds, limit),
+        _ => (MIN_SECONDS, FlushLimit::Minimum),
+    }
+}
+
+impl fmt::Display for FlushPace {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "every {}",
+            humantime::format_duration(Duration::from_secs(self.interval_seconds))
+        )?;
+        f.write_str(match self.limited_by {
+            FlushLimit::Minimum | FlushLimit::Unknown => "",
+            FlushLimit::Setting => ", as set by `log-backup.max-flush-interval`",
+            FlushLimit::ObjectBudget => ", to limit the number of retained objects",
+            FlushLimit::MetaSize => ", to limit the metadata of many regions",
+            FlushLimit::NoRetention => {
+                "; more often with `--retention`, and `--copy-retention` for a copy"
+            }
+            FlushLimit::OlderArchive => {
+                "; more often with `log-backup.max-flush-interval = \"auto\"` and `--retention`"
+            }
+            FlushLimit::TikvVersion => {
+                let versions = NO_FLUSH_NOW.versions();
+                return write!(
+                    f,
+                    ", because TiKV {versions} follows only its own `log-backup.max-flush-interval`"
+                );
+            }
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn log(uri: &str, days: Option<u64>) -> RetainedLog {
+        RetainedLog {
+            budget: meta_budget(uri),
+            seconds: days.map(|days| days * 24 * 3600),
+        }
+    }
+
+    fn defaults() -> Facts {
+        Facts {
+            setting: Setting::Unset,
+            is_new_archive: true,
+            own_log: None,
+            stores: 3,
+            meta_bytes: 500,
+            logs: vec![log("s3://b/p", Some(14))],
+        }
+    }
+
+    fn chosen(facts: &Facts) -> (u64, bool, FlushLimit) {
+        let pace = FlushPace::choose(facts);
+        (pace.interval_seconds, pace.requested, pace.limited_by)
+    }
+
+    #[test]
+    fn the_interval_keeps_the_retained_metas_within_the_budget() {
+        for (uri, stores, days, expected) in [
+            ("s3://b/p", 3, 14, 5),
+            ("gcs://b/p", 12, 37, 26),
+            ("s3://b/p", 100, 14, 81),
+            ("s3://b/p", 100, 37, 180),
+            ("local:///p", 1, 14, 5),
+            ("/p", 3, 14, 15),
+            ("azure://b/p", 1, 14, 61),
+        ] {
+            let (seconds, requested, _) = chosen(&Facts {
+                stores,
+                logs: vec![log(uri, Some(days))],
+                ..defaults()
+            });
+            assert_eq!(
+                (seconds, requested),
+                (expected, expected < 180),
+                "{uri}, {stores} stores"
+            );
+        }
+    }
+
+    #[test]
+    fn a_copy_and_large_metas_lengthen_it() {
+        let with_copy = |days| Facts {
+            logs: vec![log("s3://b/p", Some(14)), log("s3://c/p", days)],
+            ..defaults()
+        };
+        assert_eq!(
+            chosen(&with_copy(Some(97))),
+            (17, true, FlushLimit::ObjectBudget)
+        );
+        assert_eq!(
+            chosen(&with_copy(None)),
+            (180, false, FlushLimit::NoRetention)
+        );
+        assert_eq!(
+            chosen(&Facts {
+                meta_bytes: 257_000,
+                ..defaults()
+            }),
+            (15, true, FlushLimit::MetaSize)
+        );
+    }
+
+    #[test]
+    fn explicit_intervals_win_and_an_upgrade_requests_nothing() {
+        use {FlushLimit as Limit, Setting::*};
+        for (setting, is_new_archive, tikv, expected) in [
+            (Fixed(180), true, Some(180), (180, false, Limit::Setting)),
+            (Fixed(10), true, Some(180), (10, true, Limit::Setting)),
+            (
+                Fixed(10),
+                false,
+                Some(180),
+                (180, false, Limit::OlderArchive),
+            ),
+            (Unset, true, Some(600), (600, false, Limit::Setting)),
+            (Unset, true, Some(180), (5, true, Limit::Minimum)),
+            (Unset, false, None, (180, false, Limit::OlderArchive)),
+            (Auto, false, Some(30), (5, true, Limit::Minimum)),
+        ] {
+            let own_log = tikv.map(|seconds| OwnLog {
+                seconds,
+                takes_requests: true,
+            });
+            let facts = Facts {
+                setting,
+                is_new_archive,
+                own_log,
+                ..defaults()
+            };
+            assert_eq!(chosen(&facts), expected, "{facts:?}");
+        }
+    }
+
+    #[test]
+    fn an_older_tikv_needs_its_own_setting() {
+        let own_log = Some(OwnLog {
+            seconds: 180,
+            takes_requests: false,
+        });
+        let pace = FlushPace::choose(&Facts {
+            own_log,
+            ..defaults()
+        });
+        assert_eq!((pace.requested, pace.wanted_seconds), (false, Some(5)));
+        assert!(pace.to_string().contains("before 8.5.6"), "{pace}");
+    }
+}

@@ -1,0 +1,80 @@
+"""With default settings, the coordinator requests the flushes. The tests count objects; `make bench-recovery-point` measures times."""
+
+import contextlib
+import json
+import pathlib
+import signal
+import tempfile
+import unittest
+from typing import Any
+
+from harness.parts import Cluster
+from harness.polling import commit
+from harness.txn_client import TxnClient
+from harness.workplace import START_SECONDS, TARGET, Workplace, end, wait_until
+
+
+class RecoveryPoint(unittest.TestCase):
+    def setUp(self) -> None:
+        folder = tempfile.TemporaryDirectory(prefix="tikv-pitr-recovery-point-")
+        self.addCleanup(folder.cleanup)
+        self.place = Workplace(folder.name)
+        self.addCleanup(self.place.stop_all)
+        self.cluster = Cluster(self.place, "source").start()
+        self.client, self.archive = TxnClient(self.cluster.pd), self.place.path("archive")
+
+    def serve(self, *flags: str) -> Any:
+        addresses = "-u", self.cluster.pd, "--store-address", self.cluster.store, "--status-addr", "127.0.0.1:0"
+        return self.place.spawn("serve", TARGET / "tikv-pitr", "serve", *addresses, "-s", self.archive, *flags)
+
+    def wait_for_pace(self, seconds: int, limit: str) -> None:
+        def is_shown() -> bool:
+            tasks = json.loads(self.place.tikv_pitr("log", "status", "-u", self.cluster.pd, "--json", ends=(0, 21)))["tasks"]
+            paces = [task.get("job_settings", {}).get("flush_pace") for task in tasks if task["name"] == "pitr"]
+            return paces == [{"interval_seconds": seconds, "requested": seconds < 180, "limited_by": limit}]
+
+        wait_until(f"flushes every {seconds} s", START_SECONDS, is_shown)
+
+    def wait_archived(self) -> None:
+        now, folder = self.client.now(), self.archive / "v1/global_checkpoint"
+        wait_until("the checkpoint", START_SECONDS, lambda: any(int.from_bytes(file.read_bytes(), "little") >= now for file in folder.glob("*.ts")))
+
+    def test_only_the_protected_task_is_flushed_on_request(self) -> None:
+        self.serve("--retention", "7d")
+        self.wait_for_pace(5, "minimum")
+        self.wait_archived()
+        other = self.place.path("other")
+        self.place.tikv_pitr("log", "start", "-u", self.cluster.pd, "--task-name", "other", "-s", other)
+        before = count_metas(self.archive)
+
+        # Sidecars poll the keys that begin with `r`.
+        for key in b"a", b"r", b"z":
+            commit(self.client, {key: b"value"})
+            self.wait_archived()
+
+        self.assertEqual(len(self.place.tikv_pitr("scan", "-s", self.archive, "--json").splitlines()), 3)
+        self.assertLess(count_metas(other), count_metas(self.archive) - before - 1)
+        self.assertIn("the stores flush every 5s", self.place.tikv_pitr("status", "-u", self.cluster.pd, ends=(0, 21)))
+
+    def test_an_archive_of_an_older_version_needs_a_setting(self) -> None:
+        self.place.tikv_pitr("log", "start", "-u", self.cluster.pd, "--task-name", "pitr", "-s", self.archive)
+        # As after `br log start`.
+        for file in self.archive.glob("tikv-pitr/catalog/**/*"):
+            with contextlib.suppress(IsADirectoryError):
+                file.unlink()
+
+        auto = "--set=log-backup.max-flush-interval=auto"
+        for flags, seconds, limit in [
+            (["--retention=7d"], 180, "older_archive"),
+            (["--retention=7d", auto], 5, "minimum"),
+            (["--retention=90d", auto], 34, "object_budget"),
+            ([auto], 180, "no_retention"),
+            (["--retention=7d", "--set=log-backup.max-flush-interval=3m"], 180, "setting"),
+        ]:
+            process = self.serve(*flags)
+            self.wait_for_pace(seconds, limit)
+            end(process, signal.SIGTERM)
+
+
+def count_metas(archive: pathlib.Path) -> int:
+    return len(list(archive.glob("v1/backupmeta/*.meta")))
