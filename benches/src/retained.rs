@@ -68,7 +68,7 @@ struct Log {
 
 impl Log {
     async fn generate(rounds: u64, is_sealed: bool) -> Result<Self> {
-        let stored = open_url("memory://")?;
+        let stored = open_url(&format!("memory://source-{is_sealed}"))?;
         write_head(&stored, time(0), time(rounds)).await?;
         let metas = Vec::from_iter((0..rounds * STORES).map(|number| meta(number, is_sealed).0));
         if is_sealed {
@@ -155,7 +155,7 @@ impl Log {
             };
             Copier::new(self.source.clone(), copy, options).with_cache(Some(dir.join("cache")))
         };
-        let stored = open_url("memory://")?;
+        let stored = open_url(&format!("memory://copy-{}", self.is_sealed))?;
         copier(stored.clone()).begin().await?;
         let copier = copier(self.added_to(stored));
         for (name, behind) in [("copy-full", ROUNDS_PER_PASS), ("copy-recent", 0)] {
