@@ -35,7 +35,7 @@ UUID4 = "[0-9a-f]{8}-[0-9a-f]{4}-4[0-9a-f]{3}-[89ab][0-9a-f]{3}-[0-9a-f]{12}"
 LOG_NAME = re.compile(f"v1/(\\d{{8}})/(\\d{{2}})/(\\d+)/(schema-meta/)?(\\d+)-({UUID4})\\.log")
 # Objects that may lie beside the log and are none of this checker's business.
 OTHER_OBJECTS = re.compile(
-    r"backup\.lock|backupmeta|tikv-pitr/.*|v1_stream_trancate_safepoint\.txt"
+    r"backup\.lock|backupmeta|bases/.*|tikv-pitr/.*|v1_stream_trancate_safepoint\.txt"
     r"|truncating\.lock.*|v1/LOCK\..*|v1/APPEND_LOCK\..*|v1/migrations/.*|pitr_id_maps/.*"
     r"|v1/ext_backups/.*|v1/log_restore_tables_blocklists/.*"
 )

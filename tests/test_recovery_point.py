@@ -40,18 +40,20 @@ class RecoveryPoint(unittest.TestCase):
         wait_until("the checkpoint", START_SECONDS, lambda: any(int.from_bytes(file.read_bytes(), "little") >= now for file in folder.glob("*.ts")))
 
     def test_only_the_protected_task_is_flushed_on_request(self) -> None:
+        self.place.tikv_pitr("log", "start", "-u", self.cluster.pd, "--task-name", "pitr", "--prefix", "r", "-s", self.archive)
         self.serve("--retention", "7d")
         self.wait_for_pace(5, "minimum")
         self.wait_archived()
         other = self.place.path("other")
-        self.place.tikv_pitr("log", "start", "-u", self.cluster.pd, "--task-name", "other", "-s", other)
+        self.place.tikv_pitr("log", "start", "-u", self.cluster.pd, "--task-name", "other", "--prefix", "z", "-s", other)
         before = count_metas(self.archive)
 
         # Sidecars poll the keys that begin with `r`.
-        for key in b"a", b"r", b"z":
+        for key in b"r1", b"r2", b"r3":
             commit(self.client, {key: b"value"})
             self.wait_archived()
 
+        self.place.tikv_pitr("log", "flush", "-u", self.cluster.pd, "--task-name", "pitr")
         self.assertEqual(len(self.place.tikv_pitr("scan", "-s", self.archive, "--json").splitlines()), 3)
         self.assertLess(count_metas(other), count_metas(self.archive) - before - 1)
         self.assertIn("the stores flush every 5s", self.place.tikv_pitr("status", "-u", self.cluster.pd, ends=(0, 21)))

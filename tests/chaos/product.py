@@ -29,7 +29,7 @@ class Product:
         self.key_flags: list[str] = []
         self.serves: dict[int, subprocess.Popen[bytes]] = {}
         self.status_ports: dict[int, int] = {}
-        place.path("temp").mkdir()
+        place.path("temp").mkdir(exist_ok=True)
         self.command = ["env", f"XDG_CACHE_HOME={place.path('cache')}", f"TMPDIR={place.path('temp')}", str(settings.program)]
 
     def use_encryption(self, kind: str) -> None:

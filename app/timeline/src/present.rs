@@ -157,7 +157,7 @@ impl Present {
         flush::repeat(|| async {
             // Once PD has the checkpoint, it reaches the archive without another flush.
             let checkpoint = cluster.tasks.global_checkpoint(task).await;
-            checkpoint.is_ok_and(|it| it >= Some(at)) || flush::request(cluster).await
+            checkpoint.is_ok_and(|it| it >= Some(at)) || flush::request(cluster, Some(task)).await
         })
         .await
     }

@@ -3,7 +3,7 @@
 //! Only log files and metas leave a trace in the archive. `make bench-recovery-point` compares the rest with counted requests.
 
 /// The claim and the checks whether a job is due, per second.
-const ROUTINE_RATE: f64 = 0.9;
+const ROUTINE_RATE: f64 = 0.75;
 const REQUESTS_PER_SEAL: f64 = 5.0;
 const REQUESTS_PER_INDEX_PART: f64 = 11.0;
 const MIN_METAS_PER_INDEX_PART: f64 = 16.0;

@@ -110,6 +110,14 @@ async fn follow_pace(
     }
 }
 
+pub(crate) fn flush_request(task: Option<&str>) -> tonic::Request<FlushNowRequest> {
+    let mut request = tonic::Request::new(FlushNowRequest {});
+    if let Some(task) = task {
+        request.metadata_mut().insert_bin(FLUSHED_TASK, MetadataValue::from_bytes(task.as_bytes()));
+    }
+    request
+}
+
 /// What the task coordinator has to do.
 pub(crate) enum Event {
     /// Call [`Pacer::start_round`], unless the log is not running.
@@ -299,11 +307,7 @@ impl PacedStore {
             None => client(shared.pd.security(), &self.endpoint.address)
                 .map_err(|error| error.to_string())?,
         };
-        let mut request = tonic::Request::new(FlushNowRequest {});
-        request
-            .metadata_mut()
-            .insert_bin(FLUSHED_TASK, MetadataValue::from_bytes(task.as_bytes()));
-        let reply = timeout(FLUSH_TIMEOUT, client.flush_now(request))
+        let reply = timeout(FLUSH_TIMEOUT, client.flush_now(flush_request(Some(task))))
             .await
             .map_err(|error| error.to_string())?
             .map_err(|status| status.to_string())?;

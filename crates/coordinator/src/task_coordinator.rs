@@ -30,7 +30,6 @@ use pitr_cluster::tasks::{Task, TaskError};
 use pitr_cluster::tls::Security;
 use pitr_format::{EncodedRange, Ts};
 use pitr_observer::TaskRanges;
-use pitr_proto::logbackup::FlushNowRequest;
 use tokio::sync::{mpsc, watch};
 use tokio::task::{AbortHandle, JoinSet, yield_now};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, sleep_until, timeout};
@@ -1045,6 +1044,11 @@ impl TaskCoordinator {
 /// Asks a store to flush its logs. A failure is only logged.
 /// Returns false if the store has no such call, as in TiKV before 8.5.6.
 pub async fn flush_now(security: &Security, endpoint: &Endpoint) -> bool {
+    flush_task(security, endpoint, None).await
+}
+
+/// Like [`flush_now`]. A sidecar flushes only the named task.
+pub async fn flush_task(security: &Security, endpoint: &Endpoint, task: Option<&str>) -> bool {
     let store = endpoint.store_id;
     let mut client = match client(security, &endpoint.address) {
         Ok(client) => client,
@@ -1053,7 +1057,7 @@ pub async fn flush_now(security: &Security, endpoint: &Endpoint) -> bool {
             return true;
         }
     };
-    match timeout(FLUSH_TIMEOUT, client.flush_now(FlushNowRequest {})).await {
+    match timeout(FLUSH_TIMEOUT, client.flush_now(pacing::flush_request(task))).await {
         Ok(Ok(answer)) => {
             for result in answer.into_inner().results {
                 let (task, why) = (result.task_name, result.error_message);

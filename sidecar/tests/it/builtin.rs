@@ -663,8 +663,10 @@ fn where_tikv_logs_by_itself_the_status_says_so() {
         let metrics = world.daemon.page("/metrics");
         metrics.contains("\ntikv_pitr_flush_interval_seconds 10\n")
     });
-    let check = world.cluster.run(&["check"]).stdout;
-    assert!(check.contains("TiKV flushes every 10s"), "{check}");
+    wait_until("`check` shows the shorter interval of `serve`", || {
+        let check = world.cluster.run(&["check"]).stdout;
+        check.contains("TiKV flushes every 1s")
+    });
     world.daemon.stop();
 }
 

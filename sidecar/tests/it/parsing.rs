@@ -123,13 +123,14 @@ proptest! {
         let temp = temp.map(|path| format!("temp-path = {}\n", quoted(&path))).unwrap_or_default();
         let text = format!(
             "pd-endpoints = {hosts:?}\n{store}\nmemory-budget = \"{mib}MiB\"\n{temp}\
-             lag-limit = \"{seconds}s\"\n[log-backup]\nmax-flush-interval = \"{seconds}s\"\n\
+             lag-limit = \"{seconds}s\"\nlock-standstill = \"3m\"\n[log-sorting]\nenable = false\n\
+             [log-backup]\nmax-flush-interval = \"{seconds}s\"\n\
              file-size-limit = \"{kib}KiB\"\nnum-threads = {threads}\n"
         );
         let config = Config::parse(&text).unwrap();
         prop_assert_eq!(config.memory_budget.get(), mib << 20);
         prop_assert_eq!(config.log_backup.file_size_limit.get(), kib << 10);
-        prop_assert_eq!(config.log_backup.max_flush_interval.get(), Duration::from_secs(seconds));
+        prop_assert_eq!(config.log_backup.flush_interval(), Duration::from_secs(seconds));
         prop_assert_eq!(config.log_backup.num_threads, threads);
         let written = toml::to_string(&config).unwrap();
         prop_assert_eq!(Config::parse(&written).unwrap(), config);

@@ -48,7 +48,7 @@ fn insert(table: &mut Table, key: &str, value: Value) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::{Config, Span};
+    use crate::config::Config;
 
     #[test]
     fn flags_replace_single_keys_of_the_file_and_are_checked_like_them() {

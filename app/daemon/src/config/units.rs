@@ -49,7 +49,7 @@ impl JsonSchema for Span {
     }
 
     fn json_schema(_: &mut SchemaGenerator) -> Schema {
-        json_schema!({ "type": "string", "pattern": r"^\s*(0|([0-9][0-9\s]*[A-Za-zµ]+\s*)+)$" })
+        json_schema!({ "type": "string", "pattern": r"^\s*(0\s*|([0-9][0-9\s]*[A-Za-zµ]+\s*)+)$" })
     }
 }
 
@@ -244,7 +244,7 @@ impl JsonSchema for Interval {
     }
 
     fn json_schema(_: &mut SchemaGenerator) -> Schema {
-        json_schema!({ "type": "string", "pattern": r"^\s*(auto|0|([0-9][0-9\s]*[A-Za-zµ]+\s*)+)$" })
+        json_schema!({ "type": "string", "pattern": r"^\s*(auto|0\s*|([0-9][0-9\s]*[A-Za-zµ]+\s*)+)$" })
     }
 }
 

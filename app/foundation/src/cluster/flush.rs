@@ -6,23 +6,30 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use pitr_coordinator::directory;
-use pitr_coordinator::task_coordinator::flush_now;
+use pitr_coordinator::task_coordinator::flush_task;
 use tokio::time::sleep;
 
-use super::Cluster;
+use super::task_state::TaskState;
+use super::{Cluster, members};
 
 /// The pause before each request. A flush covers only what was resolved before it, so one may not be enough. There are few, because
 /// TiKV pauses a task after 30 failed flushes in a row.
 const PAUSES_SECONDS: [u64; 6] = [0, 1, 2, 4, 8, 32];
 
-/// Sends one request to each store. Returns false if a store does not support it.
-pub async fn request(cluster: &Cluster) -> bool {
-    let stores = directory::endpoints(&cluster.pd, &cluster.etcd)
+/// Sends one request to each store, for one task or for all. Returns false if a store does not support it.
+pub async fn request(cluster: &Cluster, task: Option<&str>) -> bool {
+    let mut stores = directory::endpoints(&cluster.pd, &cluster.etcd)
         .await
         .unwrap_or_default();
+    // Otherwise commands that are repeated during an outage would make TiKV pause the task early.
+    for status in members::stores(cluster).await.unwrap_or_default() {
+        if status.tikv_logs.values().any(|state| matches!(state, TaskState::Failing { .. })) {
+            stores.retain(|store| store.store_id != status.store_id);
+        }
+    }
     let flushes = stores
         .iter()
-        .map(|store| flush_now(cluster.pd.security(), store));
+        .map(|store| flush_task(cluster.pd.security(), store, task));
     !join_all(flushes).await.contains(&false)
 }
 

@@ -30,7 +30,7 @@ impl SourceCluster for Cluster {
     }
 
     async fn flush(&self) -> bool {
-        flush::request(self).await
+        flush::request(self, None).await
     }
 
     async fn why_log_is_stopped(&self, keys: &[RawRange]) -> Result<Option<String>, Failure> {

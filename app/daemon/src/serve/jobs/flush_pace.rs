@@ -76,7 +76,7 @@ pub(super) async fn request_first_checkpoint(host: TaskHost) {
             .checkpoint()
             .await
             .is_ok_and(|at| at.is_none_or(|at| at.get() <= start));
-        !is_missing || flush::request(&host.runner.cluster).await
+        !is_missing || flush::request(&host.runner.cluster, Some(&host.task.name)).await
     });
     let _ = timeout(FIRST_CHECKPOINT_TIMEOUT, requesting).await;
 }
