@@ -81,6 +81,16 @@ class Present(unittest.TestCase):
             warning = self.run_command("keep", name, *flags).stderr
             self.assertIn(f"the archive ends at {self.pins()[name]}", warning)
 
+    def test_a_checkpoint_that_the_cluster_has_not_reached_does_not_count(self) -> None:
+        self.start(Cluster(self.place, "source"))
+        self.flush()
+        self.sidecar.stop()
+        # As if a bit had flipped, or this were a clone whose original keeps logging.
+        self.place.path("archive/v1/global_checkpoint/77.ts").write_bytes((self.client.now() + (120_000 << 18)).to_bytes(8, "little"))
+        for command in ("log", "flush"), ("keep", "pin"):
+            self.run_command(*command, *self.pd, "--wait", "1s", code=75)
+        self.assertEqual(self.pins(), {})
+
     def test_a_folder_is_recovered_right_after_its_deletion(self) -> None:
         cluster = ManualClockCluster(self.place, "source")
         self.start(cluster)

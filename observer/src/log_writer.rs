@@ -265,6 +265,11 @@ impl<H: LogHost> LogWriter<H> {
         self.flush_loop.request_publish(self.clock.now());
     }
 
+    /// Like [`LogWriter::learn_global_checkpoint`], but leaves the write to another store. New subscriptions begin there.
+    pub fn note_global_checkpoint(&mut self, global: Ts) {
+        self.publisher.frontier().raise_all(global);
+    }
+
     /// Requests that everything that was read until now is flushed, whatever the schedule says. Done
     /// when [`LogWriter::is_flush_requested`] returns false; a step that fails ends the request too.
     pub fn request_flush(&mut self) {

@@ -66,10 +66,8 @@ const ZONE_NAMES: &[(&str, &str)] = &[
     ("EDT", "eastern daylight time"),
     ("PST", "pacific standard time"),
     ("PDT", "pacific daylight time"),
-    (
-        "CET",
-        "central european standard time,central european time",
-    ),
+    ("CET", "central european standard time"),
+    ("Europe/Berlin", "central european time"),
     ("CEST", "central european summer time"),
     ("UTC", "coordinated universal time,greenwich mean time"),
     ("UTC", "协调世界时,協定世界時,utc时间"),

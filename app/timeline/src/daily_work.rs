@@ -214,6 +214,6 @@ mod tests {
     fn the_processors_are_those_of_the_sizing_page() {
         let processors =
             [0, 1, 10, 100].map(|size| predict(&DEFAULT_CADENCE, size * TB, 1).processors);
-        assert_eq!(processors, [1, 1, 4, 33]);
+        assert_eq!(processors, [1, 1, 4, 34]);
     }
 }

@@ -7,7 +7,8 @@
 //! | has [ended](Present::ended) | fails | pins the end, and warns | warns |
 //!
 //! With the source cluster, PD supplies the time and the stores are asked to flush. Without it, the local clock and the archive must
-//! suffice. Either way, only the checkpoint in the archive counts. Restores and other readers never wait.
+//! suffice. The checkpoint in the archive has to cover the time, and so has that in PD if it is known.
+//! Restores and other readers never wait.
 
 use std::convert::Infallible;
 use std::future::pending;
@@ -119,7 +120,12 @@ impl Present {
     async fn poll(&self, at: Ts, limit: Duration) -> Result<Ts, Failure> {
         let (began, mut archive) = (Instant::now(), self.archive.clone());
         let mut last_running = began;
-        while !covers(&archive, at) {
+        loop {
+            if covers(&archive, at)
+                && let Some(own) = self.source_checkpoint().await.filter(|own| *own >= at)
+            {
+                return Ok(end_of(&archive).min(own));
+            }
             let reason = match self.source {
                 Some(_) => why_unwritten(&archive),
                 None => why_ended(&archive),
@@ -131,14 +137,29 @@ impl Present {
                 return Err(behind(&archive, reason));
             }
             if began.elapsed() >= limit || last_running.elapsed() >= HANDOVER_TIMEOUT {
+                let subject = if covers(&archive, at) {
+                    "the checkpoint of this cluster"
+                } else {
+                    "it"
+                };
                 let (at, seconds) = (time::line(at), limit.as_secs());
-                let late = format!("it has not reached {at} within {seconds} s");
+                let late = format!("{subject} has not reached {at} within {seconds} s");
                 return Err(behind(&archive, reason.unwrap_or(&late)));
             }
             sleep((began.elapsed() / 20).clamp(MIN_POLL, MAX_POLL)).await;
             archive = Archive::open(archive.storage().clone(), archive.env().clone()).await?;
         }
-        Ok(end_of(&archive))
+    }
+
+    /// The checkpoint in the archive has no checksum, and the original keeps raising it if this cluster is a clone.
+    async fn source_checkpoint(&self) -> Option<Ts> {
+        match &self.source {
+            Some((cluster, task)) => timeout(PD_TIMEOUT, cluster.tasks.global_checkpoint(task))
+                .await
+                .ok()?
+                .ok()?,
+            None => Some(Ts::MAX),
+        }
     }
 
     async fn why_task_is_idle(&self) -> Option<&'static str> {

@@ -46,12 +46,16 @@ impl Activity {
         };
         let jobs = ROUTINE_RATE
             + REQUESTS_PER_INDEX_PART * (metas / MIN_METAS_PER_INDEX_PART).min(1.0 / INDEX_SECONDS);
+        // Two sidecars write each checkpoint.
+        let first = stores.min(2.0);
         match self.writers {
             Writers::WithoutServe => metas,
             Writers::Sidecars if self.flush_seconds == 0 => {
-                jobs + rises(0.0) + metas * (stores - 1.0) / stores
+                jobs + first * rises(0.0) + metas * (stores - first) / stores
             }
-            Writers::Sidecars => jobs + rises(0.0) + (stores - 1.0) / SIDECAR_FLUSH_SECONDS,
+            Writers::Sidecars => {
+                jobs + first * rises(0.0) + (stores - first) / SIDECAR_FLUSH_SECONDS
+            }
             Writers::Tikv => {
                 let rises = rises(1.0 / TIKV_FLUSH_SECONDS);
                 jobs + rises * (REQUESTS_PER_SEAL + 1.0)

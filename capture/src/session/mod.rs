@@ -214,6 +214,8 @@ impl Session {
                     let global = self.global.borrow().unwrap_or_default();
                     if is_draining || !self.shared.defers(&self.context, &self.task, global) {
                         self.learn();
+                    } else {
+                        self.writer.note_global_checkpoint(global);
                     }
                 }
                 () = self.shared.due() => {

@@ -1,7 +1,7 @@
 //! Decides when this store writes a new checkpoint into the archive.
 //!
-//! Readers take the largest checkpoint, so one write for each rise is enough. The first store with a sidecar makes it at once. Any
-//! other one writes if the first has not, and otherwise once in a flush interval, because it detects a rollback of PD by its own object.
+//! Readers take the largest checkpoint. The first two stores with a sidecar write each rise at once, so that one lost object loses no time.
+//! Any other one writes if they have not, and otherwise once in a flush interval, because it detects a rollback of PD by its own object.
 
 use std::time::Duration;
 
@@ -11,24 +11,24 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::Context;
 
-/// The time that the first store has for its write.
-const FIRST_STORE_TIMEOUT: Duration = Duration::from_secs(1);
+/// The time that the first stores have for their writes.
+const FIRST_STORES_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
 pub(super) struct SharedCheckpoint {
     /// When the object of this store has to be written again; `None` before the first write.
     own_due: Option<Instant>,
-    /// The next decision: its time, and the checkpoint that the first store must have written by then.
+    /// The next decision: its time, and the checkpoint that the first stores must have written by then.
     pending: Option<(Instant, Ts)>,
 }
 
 impl SharedCheckpoint {
-    /// PD's checkpoint has risen to `global`. Returns whether the write is left to the first store.
+    /// PD's checkpoint has risen to `global`. Returns whether the write is left to the first stores.
     pub fn defers(&mut self, context: &Context, task: &Task, global: Ts) -> bool {
-        let due = Instant::now() + FIRST_STORE_TIMEOUT;
+        let due = Instant::now() + FIRST_STORES_TIMEOUT;
         let defers = global < task.end_ts()
             && self.own_due.is_some_and(|own_due| due < own_due)
-            && first_store(context).is_some_and(|first| first != context.store_id());
+            && first_stores(context).is_some_and(|first| !first.contains(&context.store_id()));
         if defers && self.pending.is_none_or(|(at, _)| due < at) {
             self.pending = Some((due, global));
         }
@@ -43,7 +43,7 @@ impl SharedCheckpoint {
         }
     }
 
-    /// Returns the checkpoint that the first store has written, or `None` if this store has to write `global` itself.
+    /// Returns the checkpoint that the first stores have written, or `None` if this store has to write `global` itself.
     pub async fn written_by_first(
         &mut self,
         context: &Context,
@@ -52,17 +52,22 @@ impl SharedCheckpoint {
     ) -> Option<Ts> {
         let (_, expected) = self.pending.take()?;
         let own_due = self.own_due.filter(|at| Instant::now() < *at)?;
-        let key = keys::storage_checkpoint(&task.name, first_store(context)?);
-        let stored = context.cluster.etcd.get(key.as_bytes()).await.ok()??;
-        let written = Ts::new(u64::from_be_bytes(stored.value[..].try_into().ok()?));
+        let mut written = global;
+        for store in first_stores(context)? {
+            let key = keys::storage_checkpoint(&task.name, store);
+            let stored = context.cluster.etcd.get(key.as_bytes()).await.ok()??;
+            written = written.min(Ts::new(u64::from_be_bytes(
+                stored.value[..].try_into().ok()?,
+            )));
+        }
 
         let next = if written < global {
-            Instant::now() + FIRST_STORE_TIMEOUT
+            Instant::now() + FIRST_STORES_TIMEOUT
         } else {
             own_due
         };
         self.pending = Some((next, global));
-        (written >= expected).then_some(written.min(global))
+        (written >= expected).then_some(written)
     }
 
     /// This store writes the checkpoint now.
@@ -72,11 +77,9 @@ impl SharedCheckpoint {
     }
 }
 
-fn first_store(context: &Context) -> Option<u64> {
+fn first_stores(context: &Context) -> Option<[u64; 2]> {
     let stores = context.seat.stores();
-    stores
-        .iter()
-        .filter(|store| store.sidecar.is_some())
-        .map(|store| store.store_id)
-        .min()
+    // They are sorted by their IDs.
+    let mut served = stores.iter().filter(|store| store.sidecar.is_some());
+    Some([served.next()?.store_id, served.next()?.store_id])
 }

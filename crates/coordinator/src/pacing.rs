@@ -113,7 +113,9 @@ async fn follow_pace(
 pub(crate) fn flush_request(task: Option<&str>) -> tonic::Request<FlushNowRequest> {
     let mut request = tonic::Request::new(FlushNowRequest {});
     if let Some(task) = task {
-        request.metadata_mut().insert_bin(FLUSHED_TASK, MetadataValue::from_bytes(task.as_bytes()));
+        request
+            .metadata_mut()
+            .insert_bin(FLUSHED_TASK, MetadataValue::from_bytes(task.as_bytes()));
     }
     request
 }

@@ -31,6 +31,8 @@ const BASE_ROUND_INTERVAL: Duration = Duration::from_secs(10);
 const MAX_ROUND_INTERVAL: Duration = Duration::from_secs(30);
 /// How many rounds follow the staggered flushes of one flush interval, however many stores there are.
 const ROUNDS_PER_FLUSH: u32 = 8;
+/// A younger candidate shows that all stores have flushed together, for which a command may be waiting.
+const REQUESTED_FLUSH_AGE: Duration = Duration::from_secs(3);
 /// How long a round waits for its seal, which then continues in the background.
 const SEAL_TIMEOUT: Duration = Duration::from_secs(10);
 /// A store removes its temporary files between the upload of a meta and counting it.
@@ -483,6 +485,9 @@ async fn count_writes(shared: Arc<Leadership>) -> Option<WriteCounts> {
 /// While flushes are staggered, the candidate is almost a flush interval old, and the wait adds only a fraction to that lag. A recent
 /// candidate, as after a requested flush of all stores, hardly waits.
 fn round_interval(stores: u64, has_new_reports: bool, age: Duration) -> Duration {
+    if has_new_reports && age < REQUESTED_FLUSH_AGE {
+        return Duration::from_secs(1);
+    }
     let base = if has_new_reports {
         BASE_ROUND_INTERVAL.min(Duration::from_secs(stores))
     } else {
@@ -531,7 +536,8 @@ mod tests {
         for stores in [1, 3, 6] {
             assert_eq!(simulate_rounds(stores), (10 * stores, 180));
         }
-        assert_eq!(round_interval(3, true, Duration::ZERO).as_secs(), 3);
+        assert_eq!(round_interval(3, true, REQUESTED_FLUSH_AGE).as_secs(), 3);
+        assert_eq!(round_interval(100, true, Duration::ZERO).as_secs(), 1);
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! `log flush`: returns when the archive has everything that was committed before the call.
 
 use pitr_failure::{Code, Exit, Failure};
+use pitr_format::Ts;
 use pitr_foundation::cluster::Cluster;
 use pitr_foundation::storage::open_task;
 use pitr_foundation::storage_url::environment;
@@ -30,7 +31,7 @@ code is 75 if the log is paused, or does not get there in time.";
 pub struct Args {
     #[command(flatten)]
     pd: PdArgs,
-    /// Wait only for this task. Default: all tasks.
+    /// Wait only for this task. Default: all that have not reached their end time.
     #[arg(long, value_name = "NAME")]
     task_name: Option<String>,
     /// Wait only for the archive at this URL. Default: the storage of each task.
@@ -65,7 +66,7 @@ pub async fn run(args: Args) -> Outcome {
     let cluster = args.pd.connect().await?;
     let (at, limit) = (cluster.now().await?, args.limit.max_wait);
     let mut archives = Vec::new();
-    for storage in storages(&args, &cluster).await? {
+    for storage in storages(&args, &cluster, at).await? {
         let archive = catalog::open(&storage).await?;
         let present = Present::of_cluster(&archive, &cluster).await?;
         archives.push(Flushed {
@@ -83,14 +84,18 @@ pub async fn run(args: Args) -> Outcome {
     Ok(Exit::Ok)
 }
 
-async fn storages(args: &Args, cluster: &Cluster) -> Result<Vec<SharedStorage>, Failure> {
+async fn storages(args: &Args, cluster: &Cluster, now: Ts) -> Result<Vec<SharedStorage>, Failure> {
     let tasks = match (&args.storage, &args.task_name) {
         (Some(url), _) => return Ok(vec![url.open_existing()?]),
         (None, Some(name)) => vec![find_task(cluster, name).await?],
-        (None, None) => cluster.tasks.list().await?.0,
+        (None, None) => {
+            let (mut tasks, _) = cluster.tasks.list().await?;
+            tasks.retain(|task| task.end_ts() >= now);
+            tasks
+        }
     };
     if tasks.is_empty() {
-        let what = "the cluster has no log task";
+        let what = "the cluster has no log task that covers the present";
         return Err(Failure::new(Code::TaskNotFound, what));
     }
     tasks

@@ -685,16 +685,23 @@ fn an_interval_below_that_of_tikv_is_requested() {
     )
     .unwrap();
 
-    let before = world.client.now();
-    wait_until("the coordinator writes the checkpoint", || {
-        let now = world.client.now();
-        world.tikv.flush(now, now);
-        world.cluster.log_status()["tasks"][0]["checkpoint"].as_u64() > Some(before.get())
-    });
+    let file = checkpoints.join("0.ts");
+    let far_ahead = (world.client.now().get() | 1 << 60).to_le_bytes();
+    for damage in [None, Some(&b"short"[..]), Some(&far_ahead)] {
+        if let Some(bytes) = damage {
+            std::fs::write(&file, bytes).unwrap();
+        }
+        let before = world.client.now();
+        wait_until("the coordinator writes the checkpoint", || {
+            let now = world.client.now();
+            world.tikv.flush(now, now);
+            world.cluster.log_status()["tasks"][0]["checkpoint"].as_u64() > Some(before.get())
+        });
 
-    let stored = std::fs::read(checkpoints.join("0.ts")).unwrap();
-    let stored = u64::from_le_bytes(stored.try_into().unwrap());
-    assert!(before.get() < stored && Some(stored) <= world.global());
+        let stored = std::fs::read(&file).unwrap();
+        let stored = u64::from_le_bytes(stored.try_into().unwrap());
+        assert!(before.get() < stored && Some(stored) <= world.global());
+    }
     assert_eq!(
         world.cluster.log_status()["tasks"][0]["progress"],
         json!([])

@@ -15,6 +15,7 @@ use serde_json::{Value, json};
 use tokio::runtime::Runtime;
 use tonic::transport::Channel;
 
+use crate::command::tikv_pitr;
 use crate::pauses::Keys;
 use crate::system::{Client, Cluster, Sidecar, Storage, load, wait_until};
 use crate::troubles::assert_restores;
@@ -102,16 +103,19 @@ fn one_checkpoint_is_made_of_two_stores_and_survives_the_death_of_the_one_that_l
 }
 
 #[test]
-fn one_sidecar_writes_each_checkpoint_and_another_one_after_its_death() {
-    let (cluster, archive) = (two_stores(), Storage::new());
+fn two_sidecars_write_each_checkpoint_and_the_third_steps_in() {
+    let (cluster, archive) = (
+        Cluster::start_with(|config| config.stores = 3),
+        Storage::new(),
+    );
     cluster.log_start(&archive.url()).json();
     let (client, stores) = (Client::of(&cluster), cluster.playground.addresses());
     let start = |index: usize| {
         Sidecar::spawn_at(&cluster, Some(stores[index].store), "", &[], "info", "10m")
     };
-    let second = start(1);
-    wait_until("the only candidate leads", || leads(&second));
-    let first = start(0);
+    let third = start(2);
+    wait_until("the only candidate leads", || leads(&third));
+    let (first, second) = (start(0), start(1));
     let flush = || cluster.run(&["log", "flush", "--json"]).json();
     let stored = |index: usize| {
         let path = archive
@@ -120,31 +124,72 @@ fn one_sidecar_writes_each_checkpoint_and_another_one_after_its_death() {
         std::fs::read(path).map_or(0, |bytes| u64::from_le_bytes(bytes.try_into().unwrap()))
     };
 
-    // On a busy machine, the second one may rightly step in.
+    // On a busy machine, the third one may rightly step in.
     wait_until(
-        "the second sidecar shows a checkpoint that it has not written",
+        "the third sidecar shows a checkpoint that it has not written",
         || {
+            client.write(&load(0));
             let now = client.now().get();
             flush();
             wait_until("it shows the checkpoint", || {
-                page(&second)["tasks"][0]["checkpoint"]["tso"].as_u64() >= Some(now)
+                page(&third)["tasks"][0]["checkpoint"]["tso"].as_u64() >= Some(now)
             });
-            stored(1) < now && now <= stored(0)
+            stored(2) < now && now <= stored(0).min(stored(1))
         },
     );
 
+    let records = || {
+        tikv_pitr(&["verify", "data", "--json", "-s", &archive.url()]).json()["records"]
+            .as_u64()
+            .unwrap()
+    };
+    let before = records();
     for region in client.regions() {
-        let _ = cluster.playground.transfer_leader(region, stores[1].id);
+        cluster
+            .playground
+            .transfer_leader(region, stores[2].id)
+            .unwrap();
     }
     flush();
+    assert_eq!(records(), before, "a new leader scans from the checkpoint");
+
     first.signal("-KILL");
     first.wait();
-    client.write(&load(0));
+    client.write(&load(1));
     let written = client.now().get();
     flush();
-    assert!(stored(0) < written && written <= stored(1));
+    wait_until("two stores have the checkpoint", || {
+        written <= stored(1).min(stored(2))
+    });
     second.stop();
+    third.stop();
     assert_restores(&cluster, &archive, &Cluster::start());
+}
+
+#[test]
+fn the_shorter_interval_of_one_sidecar_is_requested_from_the_other() {
+    let (cluster, archive) = (two_stores(), Storage::new());
+    cluster.log_start(&archive.url()).json();
+    let (stores, url) = (cluster.playground.addresses(), archive.url());
+    let _sidecars = [(0, "1s"), (1, "20m")].map(|(index, interval)| {
+        Sidecar::spawn_at(
+            &cluster,
+            Some(stores[index].store),
+            "",
+            &["-s", &url],
+            "info",
+            interval,
+        )
+    });
+
+    for _ in 0..2 {
+        cluster.wait_checkpoint(Client::of(&cluster).now());
+    }
+    let pace = &cluster.log_status()["tasks"][0]["job_settings"]["flush_pace"];
+    assert_eq!(
+        (&pace["interval_seconds"], &pace["requested"]),
+        (&json!(1), &json!(true))
+    );
 }
 
 #[test]

@@ -83,7 +83,11 @@ const FINDINGS_OF_COPY: [(&str, &str); 2] = [
 ];
 
 /// The objects of `STORED_FORMS.md` that are not in the table, and why.
-const EXCEPTIONS: [(&str, &str); 12] = [
+const EXCEPTIONS: [(&str, &str); 13] = [
+    (
+        "v1/global_checkpoint/0.ts",
+        "only TiKV's own log has it: `an_interval_below_that_of_tikv_is_requested` harms it",
+    ),
     ("bases/<ts>/", DATA),
     ("tikv-pitr/bases/<ts>/", DATA),
     (

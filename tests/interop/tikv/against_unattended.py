@@ -179,7 +179,7 @@ class Unattended(WithDeployment):
 
     def test_a_checkpoint_that_is_dated_far_ahead_is_ignored_and_written_again(self) -> None:
         logged = self.it.log("before-flip")
-        (file,) = self.it.archive.glob("v1/global_checkpoint/*.ts")
+        (file,) = self.it.archive.glob("v1/global_checkpoint/[1-9]*.ts")
         flipped = (int.from_bytes(file.read_bytes(), "little") | 1 << 60).to_bytes(8, "little")
         file.write_bytes(flipped)
         self.assert_nothing_stops(logged, lambda: file.read_bytes() != flipped)

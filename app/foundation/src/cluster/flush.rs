@@ -23,7 +23,11 @@ pub async fn request(cluster: &Cluster, task: Option<&str>) -> bool {
         .unwrap_or_default();
     // Otherwise commands that are repeated during an outage would make TiKV pause the task early.
     for status in members::stores(cluster).await.unwrap_or_default() {
-        if status.tikv_logs.values().any(|state| matches!(state, TaskState::Failing { .. })) {
+        if status
+            .tikv_logs
+            .values()
+            .any(|state| matches!(state, TaskState::Failing { .. }))
+        {
             stores.retain(|store| store.store_id != status.store_id);
         }
     }
@@ -40,8 +44,8 @@ pub async fn repeat<F: Future<Output = bool>>(request: impl Fn() -> F) -> Infall
         sleep(Duration::from_secs(seconds)).await;
         if !request().await && !std::mem::replace(&mut has_warned, true) {
             tracing::warn!(
-                "a store cannot flush on request, which needs TiKV 8.5.6 or a sidecar. Its next flush can take up to \
-                 `log-backup.max-flush-interval` (3 minutes by default); lower that setting of TiKV to wait less"
+                "a store cannot flush on request. If it has a sidecar, check that it runs. TiKV's own log before 8.5.6 flushes \
+                 only by its `log-backup.max-flush-interval` (3 minutes by default)"
             );
         }
     }

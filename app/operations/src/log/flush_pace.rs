@@ -32,7 +32,7 @@ pub enum Setting {
     Unset,
     /// `auto`.
     Auto,
-    /// This many seconds, for TiKV's own log. A sidecar applies it by itself.
+    /// This many seconds.
     Fixed(u64),
 }
 
@@ -45,9 +45,9 @@ pub struct RetainedLog {
     pub seconds: Option<u64>,
 }
 
-/// The stores, if TiKV writes the log.
+/// The sidecars, or the stores if they write the log.
 #[derive(Clone, Copy, Debug)]
-pub struct OwnLog {
+pub struct Writers {
     /// Their longest `log-backup.max-flush-interval`.
     pub seconds: u64,
     /// Whether all of them flush on request.
@@ -61,8 +61,8 @@ pub struct Facts {
     pub setting: Setting,
     /// Whether a version after 0.3.0 began the archive. Requests cost money, so an upgrade adds none.
     pub is_new_archive: bool,
-    /// `None` with sidecars.
-    pub own_log: Option<OwnLog>,
+    /// Who flushes.
+    pub writers: Writers,
     /// The number of stores.
     pub stores: u64,
     /// The average size of a recent meta.
@@ -103,7 +103,7 @@ pub struct FlushPace {
     pub requested: bool,
     /// Why they are not more frequent.
     pub limited_by: FlushLimit,
-    /// The shorter interval that would apply if it were set in TiKV.
+    /// The shorter interval that would apply if it were set in every store or sidecar.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub wanted_seconds: Option<u64>,
 }
@@ -121,9 +121,7 @@ impl FlushPace {
 
     /// Chooses the pace.
     pub fn choose(facts: &Facts) -> Self {
-        let own = facts
-            .own_log
-            .map_or(DEFAULT_FLUSH_SECONDS, |log| log.seconds);
+        let own = facts.writers.seconds;
         let (wanted, limited_by) = match facts.setting {
             Setting::Fixed(seconds) => (seconds, FlushLimit::Setting),
             Setting::Unset if own != DEFAULT_FLUSH_SECONDS => (own, FlushLimit::Setting),
@@ -141,7 +139,7 @@ impl FlushPace {
             );
         }
 
-        let obstacle = if facts.own_log.is_some_and(|log| !log.takes_requests) {
+        let obstacle = if !facts.writers.takes_requests {
             FlushLimit::TikvVersion
         } else if !facts.is_new_archive && facts.setting != Setting::Auto {
             FlushLimit::OlderArchive
@@ -223,7 +221,10 @@ mod tests {
         Facts {
             setting: Setting::Unset,
             is_new_archive: true,
-            own_log: None,
+            writers: Writers {
+                seconds: 180,
+                takes_requests: true,
+            },
             stores: 3,
             meta_bytes: 500,
             logs: vec![log("s3://b/p", Some(14))],
@@ -285,28 +286,23 @@ mod tests {
     #[test]
     fn explicit_intervals_win_and_an_upgrade_requests_nothing() {
         use {FlushLimit as Limit, Setting::*};
-        for (setting, is_new_archive, tikv, expected) in [
-            (Fixed(180), true, Some(180), (180, false, Limit::Setting)),
-            (Fixed(10), true, Some(180), (10, true, Limit::Setting)),
-            (
-                Fixed(10),
-                false,
-                Some(180),
-                (180, false, Limit::OlderArchive),
-            ),
-            (Unset, true, Some(600), (600, false, Limit::Setting)),
-            (Unset, true, Some(180), (5, true, Limit::Minimum)),
-            (Unset, false, None, (180, false, Limit::OlderArchive)),
-            (Auto, false, Some(30), (5, true, Limit::Minimum)),
+        for (setting, is_new_archive, seconds, expected) in [
+            (Fixed(180), true, 180, (180, false, Limit::Setting)),
+            (Fixed(10), true, 180, (10, true, Limit::Setting)),
+            (Fixed(10), false, 180, (180, false, Limit::OlderArchive)),
+            (Unset, true, 600, (600, false, Limit::Setting)),
+            (Unset, true, 180, (5, true, Limit::Minimum)),
+            (Unset, false, 180, (180, false, Limit::OlderArchive)),
+            (Auto, false, 30, (5, true, Limit::Minimum)),
         ] {
-            let own_log = tikv.map(|seconds| OwnLog {
+            let writers = Writers {
                 seconds,
                 takes_requests: true,
-            });
+            };
             let facts = Facts {
                 setting,
                 is_new_archive,
-                own_log,
+                writers,
                 ..defaults()
             };
             assert_eq!(chosen(&facts), expected, "{facts:?}");
@@ -315,12 +311,12 @@ mod tests {
 
     #[test]
     fn an_older_tikv_needs_its_own_setting() {
-        let own_log = Some(OwnLog {
+        let writers = Writers {
             seconds: 180,
             takes_requests: false,
-        });
+        };
         let pace = FlushPace::choose(&Facts {
-            own_log,
+            writers,
             ..defaults()
         });
         assert_eq!((pace.requested, pace.wanted_seconds), (false, Some(5)));

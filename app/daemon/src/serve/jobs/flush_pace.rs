@@ -11,7 +11,7 @@ use pitr_foundation::tikv_version::table::NO_FLUSH_NOW;
 use pitr_foundation::{Source, time};
 use pitr_jobs::{Host, Routine, SourceCluster, read_catalog};
 use pitr_operations::log::flush_pace::{
-    DEFAULT_FLUSH_SECONDS, Facts, FlushLimit, FlushPace, OwnLog, RetainedLog, Setting, meta_budget,
+    DEFAULT_FLUSH_SECONDS, Facts, FlushLimit, FlushPace, RetainedLog, Setting, Writers, meta_budget,
 };
 use pitr_operations::preflight::own_log_backup;
 use tokio::time::{sleep, timeout};
@@ -27,14 +27,29 @@ const FIRST_CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(60);
 const SAMPLED_METAS: usize = 500;
 
 /// Runs until the future is dropped, unless the settings alone decide.
-pub(super) async fn follow(host: &TaskHost, merged: &Settings, routine: Routine) {
+pub(super) async fn follow(
+    host: &TaskHost,
+    merged: &Settings,
+    others: &[Settings],
+    routine: Routine,
+) {
     let config = &host.runner.config;
+    let seconds = |other: &Settings| match other.flush_interval {
+        Some(Interval::Fixed(interval)) => interval.get().as_secs(),
+        _ => DEFAULT_FLUSH_SECONDS,
+    };
+    // Sidecars differ while their setting is changed one by one.
+    let slowest = others
+        .iter()
+        .map(seconds)
+        .fold(config.log_backup.flush_interval().as_secs(), u64::max);
     let setting = match merged.flush_interval.or(config.given_flush_interval) {
         None => Setting::Unset,
         Some(Interval::Auto) => Setting::Auto,
-        Some(Interval::Fixed(interval)) if config.source != Source::Builtin => {
-            let seconds = interval.get().as_secs();
-            *host.flush_pace.lock() = Some(FlushPace::unrequested(seconds, FlushLimit::Setting));
+        Some(Interval::Fixed(interval))
+            if config.source != Source::Builtin && interval.get().as_secs() == slowest =>
+        {
+            *host.flush_pace.lock() = Some(FlushPace::unrequested(slowest, FlushLimit::Setting));
             return;
         }
         Some(Interval::Fixed(interval)) => Setting::Fixed(interval.get().as_secs()),
@@ -42,7 +57,7 @@ pub(super) async fn follow(host: &TaskHost, merged: &Settings, routine: Routine)
 
     let mut pause = FIRST_PAUSE;
     loop {
-        match read_facts(host, merged, routine, setting).await {
+        match read_facts(host, merged, routine, setting, slowest).await {
             Ok(facts) => {
                 let pace = FlushPace::choose(&facts);
                 if host.flush_pace.lock().replace(pace) != Some(pace) {
@@ -86,20 +101,24 @@ async fn read_facts(
     merged: &Settings,
     routine: Routine,
     setting: Setting,
+    sidecar_seconds: u64,
 ) -> Result<Facts, Failure> {
     let (cluster, storage) = (&host.runner.cluster, host.open_archive()?);
     let (stores, now) = (cluster.tikv_stores().await?, cluster.now().await?);
     let catalog = read_catalog(host).await?;
 
-    let mut own_log = None;
+    let mut writers = Writers {
+        seconds: sidecar_seconds,
+        takes_requests: true,
+    };
     if host.runner.config.source == Source::Builtin {
         let longest = own_log_backup::longest_interval(cluster, &stores).await;
-        own_log = Some(OwnLog {
+        writers = Writers {
             seconds: longest.map_or(DEFAULT_FLUSH_SECONDS, |(interval, _)| interval.as_secs()),
             takes_requests: !stores
                 .iter()
                 .any(|store| NO_FLUSH_NOW.affects(&store.version)),
-        });
+        };
     }
 
     // Pins, a schedule of snapshots or a failing job may retain more than the settings suggest.
@@ -132,7 +151,7 @@ async fn read_facts(
     Ok(Facts {
         setting,
         is_new_archive: catalog.upkeep.snapshots_by_need,
-        own_log,
+        writers,
         stores: stores.len() as u64,
         meta_bytes,
         logs,

@@ -201,7 +201,7 @@ impl JobRunner {
             host.repeat(Upkeep::Versions, Some(VersionCheck::new(runner, task))),
             host.repeat(Upkeep::Plaintext, Some(PlaintextCheck::new(runner, task))),
             host.repeat(Upkeep::Copy, copy),
-            flush_pace::follow(&host, &merged, routine),
+            flush_pace::follow(&host, &merged, &others, routine),
             record::publish(&host, settings),
         );
     }
