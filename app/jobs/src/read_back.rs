@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
+use pitr_format::catalog::Catalog;
 use pitr_foundation::time;
 use pitr_operations::verification::audit;
 use pitr_operations::verification::read_back::{Found, LogPart, SnapshotPart};
@@ -19,6 +20,7 @@ const LOG_STEP_MS: u64 = 12 * 3600 * 1000;
 /// A flush is dated before its upload.
 const UPLOAD_MS: u64 = 3600 * 1000;
 const WEEK: Duration = Duration::from_secs(7 * 24 * 3600);
+const ROTATION: Duration = Duration::from_secs(check_ages::ROTATION_DAYS as u64 * 24 * 3600);
 /// How long an overdue snapshot is left to the audit or to the truncation that is about to deal with it.
 const GRACE: Duration = Duration::from_secs(24 * 3600);
 
@@ -103,7 +105,8 @@ impl<H: Host> Job<H> for ReadBack {
         })
         .await?
         {
-            match read_snapshot(host, "read_back", &folder).await {
+            let restored = |part: &SnapshotPart| recently_restored(&catalog, part, now);
+            match read_snapshot(host, "read_back", &folder, restored).await {
                 // It was deleted meanwhile.
                 Err(failure) if failure.code == Code::NoBackupMeta => {}
                 read => report(host, read?.0),
@@ -150,6 +153,12 @@ async fn due_snapshots(
     Ok(due)
 }
 
+/// A key can move into a later share, so the test restores may be a part or two short of a whole snapshot when it is due.
+fn recently_restored(catalog: &Catalog, part: &SnapshotPart, now: Ts) -> Option<Ts> {
+    part.last_restored(catalog)
+        .filter(|at| time::lag(now, *at) < ROTATION)
+}
+
 /// Returns when the first flush was read.
 async fn read_log(host: &impl Host, job: &'static str, times: (Ts, Ts)) -> Result<Ts, Failure> {
     let work = on_timeline(host, Load::Metadata, async move |timeline| {
@@ -162,23 +171,27 @@ async fn read_log(host: &impl Host, job: &'static str, times: (Ts, Ts)) -> Resul
     Ok(began)
 }
 
-/// Reads all files of the snapshot in a folder, and records that. Also returns when the first one was read.
+/// Reads the files of the snapshot in a folder, and records that. Also returns when the first one was read. It omits the parts for
+/// which `read_since` has the time of another read.
 pub(crate) async fn read_snapshot(
     host: &impl Host,
     job: &'static str,
     folder: &str,
+    read_since: impl Fn(&SnapshotPart) -> Option<Ts>,
 ) -> Result<(Found, Ts), Failure> {
     let (own, min_bytes) = (folder.to_owned(), host.min_part_bytes());
     let work = on_timeline(host, Load::Metadata, async move |timeline| {
         SnapshotPart::divide(&timeline, &own, min_bytes).await
     })
     .await?;
-    let (found, began) = parts::complete::<Found>(
-        host,
-        job,
-        work.into_iter().map(Part::ReadSnapshot).collect(),
-    )
-    .await?;
+    let oldest_omitted = work.iter().filter_map(&read_since).min();
+    let unread = work
+        .into_iter()
+        .filter(|part| read_since(part).is_none())
+        .map(Part::ReadSnapshot)
+        .collect();
+    let (found, first_read) = parts::complete::<Found>(host, job, unread).await?;
+    let began = first_read.min(oldest_omitted.unwrap_or(Ts::MAX));
     if let Some(damage) = found.into_iter().flatten().next() {
         return Ok((Some(damage), began));
     }

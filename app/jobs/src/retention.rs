@@ -138,7 +138,7 @@ impl<H: Host> Job<H> for RetentionJob {
                 .read_by_audit_of
                 .is_some_and(|at| time::lag(now, at) < self.period / 4);
         if let Some(folder) = expired.unread.take().filter(|_| !waits) {
-            let (damage, began) = read_snapshot(host, NAME, &folder).await?;
+            let (damage, began) = read_snapshot(host, NAME, &folder, |_| None).await?;
             require_intact(damage, &storage.uri())?;
             require_recent(time::lag(now, began), &folder)?;
             expiry.intact = Some(vec![(folder, Duration::ZERO)]);

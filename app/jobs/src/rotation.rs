@@ -194,15 +194,12 @@ fn share_of(parts: &[KeyPart], next_key: &str, shares: u32) -> Vec<KeyPart> {
 
 /// A snapshot from which all keys were restored needs no other read.
 fn note_read_snapshot(catalog: &mut Catalog) {
-    let oldest = catalog.upkeep.oldest_key_check();
-    let read: Vec<_> = catalog
-        .snapshots
-        .iter()
-        .filter(|entry| entry.at == oldest.snapshot)
-        .cloned()
-        .collect();
-    if let [entry] = &read[..] {
-        check_ages::put_read(catalog, &entry.folder, oldest.restored);
+    let read = catalog.snapshots.iter().find_map(|entry| {
+        let since = check_ages::last_restored(catalog, &entry.folder, "", "")?;
+        Some((entry.folder.clone(), since))
+    });
+    if let Some((folder, since)) = read {
+        check_ages::put_read(catalog, &folder, since);
     }
 }
 

@@ -53,6 +53,17 @@ pub fn last_read(catalog: &Catalog, snapshot: &Snapshot) -> Ts {
     reading.map_or(snapshot.at, |reading| reading.began.max(snapshot.at))
 }
 
+/// Returns the time since which the test restores have read a key range from the snapshot in a folder, if they have.
+pub fn last_restored(catalog: &Catalog, folder: &str, start: &str, end: &str) -> Option<Ts> {
+    let check = catalog.upkeep.oldest_key_check_in(start, end);
+    // A check names its snapshot by the time, which a replacement shares.
+    let mut read = catalog
+        .snapshots
+        .iter()
+        .filter(|entry| entry.at == check.snapshot);
+    (read.next()?.folder == folder && read.next().is_none()).then_some(check.restored)
+}
+
 /// Records that all files of the snapshot in a folder were read since `began`.
 pub fn put_read(catalog: &mut Catalog, folder: &str, began: Ts) {
     if catalog.snapshot(folder).is_some() {
@@ -74,4 +85,50 @@ pub fn last_compared(catalog: &Catalog, runs: &[LastRun]) -> Ts {
     last_runs::last_confirmed(catalog, runs)
         .max(catalog.upkeep.oldest_key_check().compared)
         .max(start)
+}
+
+#[cfg(test)]
+mod tests {
+    use pitr_format::catalog::SnapshotEntry;
+    use pitr_format::catalog::upkeep::KeyCheck;
+
+    use super::*;
+
+    #[test]
+    fn a_range_counts_as_read_only_if_all_its_keys_were_restored_from_that_snapshot() {
+        let entry = |folder: &str, at| SnapshotEntry {
+            folder: folder.to_owned(),
+            at: Ts::new(at),
+            ..SnapshotEntry::default()
+        };
+        let mut catalog = Catalog::default();
+        catalog.snapshots = vec![entry("old/", 10), entry("new/", 20)];
+        for (start, end, snapshot, restored) in [
+            ("", "40", 20, 22),
+            ("40", "60", 20, 21),
+            ("60", "80", 10, 19),
+        ] {
+            let check = KeyCheck {
+                snapshot: Ts::new(snapshot),
+                restored: Ts::new(restored),
+                compared: Ts::ZERO,
+            };
+            catalog.upkeep.put_key_check(start, end, check);
+        }
+
+        for (start, end, expected) in [
+            ("", "40", Some(22)),
+            ("30", "60", Some(21)),
+            ("50", "61", None),
+            ("60", "70", None),
+            ("80", "", None),
+            ("", "", None),
+        ] {
+            let found = last_restored(&catalog, "new/", start, end);
+            assert_eq!(found, expected.map(Ts::new), "{start}..{end}");
+        }
+
+        catalog.snapshots.push(entry("replacement/", 20));
+        assert_eq!(last_restored(&catalog, "new/", "", "40"), None);
+    }
 }

@@ -124,10 +124,16 @@ impl Upkeep {
 
     /// Returns what holds for all keys.
     pub fn oldest_key_check(&self) -> KeyCheck {
+        self.oldest_key_check_in("", "")
+    }
+
+    /// Returns what holds for the keys from `start` up to `end`, as in [`Upkeep::put_key_check`].
+    pub fn oldest_key_check_in(&self, start: &str, end: &str) -> KeyCheck {
         self.keys
-            .values()
-            .copied()
-            .fold(self.key_check(""), KeyCheck::join)
+            .range(start.to_owned()..)
+            .take_while(|(key, _)| end.is_empty() || key.as_str() < end)
+            .map(|(_, check)| *check)
+            .fold(self.key_check(start), KeyCheck::join)
     }
 
     fn key_check(&self, key: &str) -> KeyCheck {

@@ -11,11 +11,12 @@ use pitr_archive::stored::{Discard, StoredObject};
 use pitr_archive::{Archive, Damage};
 use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
+use pitr_format::catalog::Catalog;
 use pitr_format::object_name::{META_DIR, MetaName};
 use pitr_format::seal::{self, SealedMeta};
 use pitr_foundation::time;
 use pitr_timeline::catalog::read_optional;
-use pitr_timeline::{Timeline, base};
+use pitr_timeline::{Timeline, base, check_ages};
 use serde::{Deserialize, Serialize};
 
 use super::snapshots::SnapshotReader;
@@ -61,6 +62,11 @@ impl SnapshotPart {
                 keys,
             })
             .collect())
+    }
+
+    /// Returns the time since which the daily test restores have read its files, if they have.
+    pub fn last_restored(&self, catalog: &Catalog) -> Option<Ts> {
+        check_ages::last_restored(catalog, &self.folder, &self.keys.start, &self.keys.end)
     }
 
     /// Checks its files.
