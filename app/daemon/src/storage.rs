@@ -9,6 +9,7 @@ use pitr_archive::{Archive, Env};
 use pitr_capture::OpenStorage;
 use pitr_encryption::Keys;
 use pitr_failure::Failure;
+use pitr_format::catalog;
 use pitr_format::sha256::Sha256;
 use pitr_foundation::StorageUrl;
 use pitr_foundation::storage::keys_of_task;
@@ -17,7 +18,7 @@ use pitr_proto::backup::StreamBackupTaskInfo;
 use pitr_proto::backup::storage_backend::Backend;
 use pitr_restore_worker::base::Base;
 use pitr_storage::cloud::{CloudAccess, ConnectionPool};
-use pitr_storage::{SharedStorage, StorageError};
+use pitr_storage::{Location, SharedStorage, StorageError};
 use pitr_timeline::{Timeline, base, lineage, snapshot_folders};
 
 use crate::config::{Config, StorageConfig};
@@ -165,6 +166,24 @@ fn open_for_serve(
             tracing::warn!("the identity of this machine is used for storages: {error}");
             Ok(earlier)
         }
+    }
+}
+
+/// Returns whether the archive of a task is in a versioned bucket of an S3-compatible server. Amazon does not limit versions.
+pub(crate) async fn may_limit_versions(
+    info: &StreamBackupTaskInfo,
+    config: &StorageConfig,
+) -> Result<bool, StorageError> {
+    let backend = info.storage.clone().unwrap_or_default();
+    let is_compatible = matches!(&backend.backend, Some(Backend::S3(s3)) if !s3.endpoint.is_empty() && !s3.endpoint.contains(".amazonaws.com"));
+    match Location::from_backend(&backend)? {
+        Location::Cloud(place) if is_compatible => {
+            let mut clouds = environment_of(config);
+            clouds.profile_region = None;
+            // Versioning may have been enabled after the start of the log, so this asks for an object that is overwritten.
+            place.is_versioned(&clouds, catalog::CURRENT).await
+        }
+        _ => Ok(false),
     }
 }
 

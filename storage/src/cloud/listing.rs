@@ -84,14 +84,16 @@ impl Listing {
         // Azure's protocol can begin behind a name only in versions that not every server knows.
         if !self.is_azure {
             let (mut found, mut last, mut is_sorted) = (BTreeMap::new(), String::new(), true);
+            let (offset, mut ignores_offset) = (format!("{}{after}", self.root), false);
             let first = PaginatedListOptions {
-                offset: Some(format!("{}{after}", self.root)),
+                offset: Some(offset.clone()),
                 ..Default::default()
             };
             let listed = self.each_page_of(prefix, first, context, |page| {
                 for meta in page.objects {
                     let key = meta.location.as_ref();
                     is_sorted &= *last <= *key;
+                    ignores_offset |= *key < *offset;
                     key.clone_into(&mut last);
                     let name = key
                         .strip_prefix(&self.root)
@@ -100,7 +102,8 @@ impl Listing {
                         found.insert(name.to_owned(), (meta.size, version_of(&meta)));
                     }
                 }
-                if is_sorted && found.len() < most {
+                // Otherwise the caller's next page would list all earlier names again.
+                if is_sorted && (found.len() < most || ignores_offset) {
                     ControlFlow::Continue(())
                 } else {
                     ControlFlow::Break(())

@@ -194,6 +194,15 @@ impl CloudLocation {
         ObjectHistory::open(self, access)
     }
 
+    /// Returns whether the bucket gave an object a version when it was last written. Unlike the settings of the bucket, this needs only
+    /// the permission to read the object.
+    #[cfg(feature = "cloud")]
+    pub async fn is_versioned(&self, access: &CloudAccess, path: &str) -> Result<bool> {
+        storage::CloudStorage::new(self, access)?
+            .is_versioned(path)
+            .await
+    }
+
     /// Fills in the region of a bucket in S3 whose URL names none: the one of the process, or else the one that the
     /// server tells. A task carries it, so that no process needs an environment for it.
     #[cfg(feature = "cloud")]
@@ -215,7 +224,8 @@ impl CloudLocation {
     /// whether the bucket exists shows at the first call.
     #[cfg(feature = "cloud")]
     pub(crate) fn open_with(&self, access: &CloudAccess) -> Result<SharedStorage> {
-        storage::CloudStorage::open(self, access)
+        let opened = storage::CloudStorage::new(self, access)?;
+        Ok(std::sync::Arc::new(opened))
     }
 
     /// A build without the clients of clouds reads and writes their places, and opens none.

@@ -9,7 +9,7 @@
 //!   Any other "no" is told, never worked around: a look before a write is no lock.
 //! * A listing is whole or an error ([`super::listing`]).
 //! * `replace` reads the object and writes it under the condition that it is still the one that was read
-//!   (`If-Match`).
+//!   (`If-Match`). Ceph 16 matches an ETag only without its quotes, and R2 only with them.
 //! * A prefix without objects is an empty archive, because object stores know no directories. A
 //!   bucket that does not exist is [`StorageErrorKind::NotFound`].
 //! * On a slow line large objects go one after the other ([`lanes`]).
@@ -29,7 +29,8 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use object_store::path::Path;
 use object_store::{
-    Attribute, Attributes, MultipartUpload, PutMode, PutMultipartOptions, PutOptions, PutPayload,
+    Attribute, Attributes, MultipartUpload, ObjectStoreExt, PutMode, PutMultipartOptions,
+    PutOptions, PutPayload, UpdateVersion,
 };
 use pitr_format::object_name::LOCK_PROBE;
 
@@ -42,9 +43,7 @@ use crate::error::{Context, StorageErrorKind};
 use crate::object_reader::ObjectReader;
 use crate::payload::MAX_BUFFERED;
 use crate::redact::{Secret, scrub};
-use crate::{
-    ObjectInfo, ObjectVersion, Payload, Result, SharedStorage, Storage, StorageError, name,
-};
+use crate::{ObjectInfo, ObjectVersion, Payload, Result, Storage, StorageError, name};
 
 /// Bytes of a part but the last one. S3 allows 5 MiB to 5 GiB.
 const PART: u64 = 8 << 20;
@@ -68,7 +67,7 @@ pub(crate) struct CloudStorage {
 }
 
 impl CloudStorage {
-    pub(super) fn open(place: &CloudLocation, access: &CloudAccess) -> Result<SharedStorage> {
+    pub(super) fn new(place: &CloudLocation, access: &CloudAccess) -> Result<Self> {
         let uri = place.uri();
         let built = connect(place, access).map_err(|error| {
             let context = Context::open(&uri);
@@ -78,7 +77,7 @@ impl CloudStorage {
             };
             scrubbed(told, &secrets_of(place, access))
         })?;
-        Ok(Arc::new(Self {
+        Ok(Self {
             objects: ObjectReader {
                 store: built.store,
                 uri,
@@ -88,7 +87,17 @@ impl CloudStorage {
             is_oss: AtomicBool::new(false),
             secrets: built.secrets,
             storage_class: built.storage_class,
-        }))
+        })
+    }
+
+    /// See [`CloudLocation::is_versioned`].
+    pub(super) async fn is_versioned(&self, path: &str) -> Result<bool> {
+        let context = self.objects.context("read", path);
+        let location = name::object_path(path, context)?;
+        let found = self.objects.store.head(&location).await;
+        let meta = self.clean(found.map_err(|e| context.object_store(&e)))?;
+        // That is the version of an object that was written while versioning was off.
+        Ok(meta.version.is_some_and(|version| version != "null"))
     }
 
     /// Passes an answer on without what its error must not show.
@@ -180,6 +189,35 @@ impl CloudStorage {
         // One that stays answers the next question at once.
         let _ = self.objects.delete(LOCK_PROBE).await;
         refused
+    }
+
+    /// Writes an object that must have the `expected` content.
+    async fn update(&self, path: &str, expected: &[u8], data: &Payload) -> Result<()> {
+        let version = self.objects.version_of(path, expected).await?;
+        let refusal = match self
+            .put_whole(path, data, PutMode::Update(version.clone()))
+            .await
+        {
+            Err(error) if error.kind == StorageErrorKind::AlreadyExists => error,
+            written => return written,
+        };
+
+        // If the object has not changed, the server has refused its own ETag. The second attempt is still conditional.
+        let bare = version.e_tag.as_deref().map(|tag| tag.trim_matches('"'));
+        if bare == version.e_tag.as_deref()
+            || self.objects.version_of(path, expected).await? != version
+        {
+            return Err(refusal);
+        }
+        let unquoted = UpdateVersion {
+            e_tag: bare.map(str::to_owned),
+            version: version.version.clone(),
+        };
+        match self.put_whole(path, data, PutMode::Update(unquoted)).await {
+            // Callers would conclude that this storage has no conditional writes.
+            Err(error) if error.kind == StorageErrorKind::InvalidConfig => Err(refusal),
+            written => written,
+        }
     }
 
     async fn put_parts(&self, path: &str, data: &Payload) -> Result<()> {
@@ -291,8 +329,7 @@ impl Storage for CloudStorage {
     }
 
     async fn replace(&self, path: &str, expected: &[u8], data: Payload) -> Result<()> {
-        let version = self.clean(self.objects.version_of(path, expected).await)?;
-        self.clean(self.put_whole(path, &data, PutMode::Update(version)).await)
+        self.clean(self.update(path, expected, &data).await)
     }
 
     async fn get(&self, path: &str) -> Result<Bytes> {

@@ -115,8 +115,8 @@ fn s3(place: &str, options: &mut Options) -> Read<Backend> {
     if options.flag("use-accelerate-endpoint")? == Some(true) {
         return Err("use-accelerate-endpoint is not supported: give the bucket's endpoint".into());
     }
-    // BR's rule: these two know no path style.
-    let hosted = matches!(provider.as_str(), "alibaba" | "netease");
+    // BR's rule: these do not support the path style.
+    let hosted = matches!(provider.as_str(), "alibaba" | "netease" | "tencent");
     Ok(Backend::S3(S3 {
         bucket,
         prefix,

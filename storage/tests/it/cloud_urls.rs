@@ -49,6 +49,7 @@ fn paths_are_of_style_path_unless_told_otherwise() {
     assert!(style("") && style("force-path-style=1") && style("provider=ceph"));
     assert!(!style("force-path-style=false"));
     assert!(!style("provider=alibaba") && !style("provider=netease&force-path-style=true"));
+    assert!(!style("provider=tencent"));
 }
 
 #[test]

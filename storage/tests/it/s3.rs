@@ -119,6 +119,24 @@ async fn alibabas_oss_keeps_every_promise_with_a_header_of_its_own() {
     assert_eq!(server.keys(), [""; 0], "its probe is gone");
 }
 
+#[tokio::test]
+async fn a_server_that_refuses_its_own_quoted_etag_still_replaces_conditionally() {
+    let server = start().await;
+    server.be_ceph();
+    let storage = open(&server, "");
+    storage.put("claim", "first".into()).await.unwrap();
+
+    let replace = |new: &'static str| storage.replace("claim", b"first", new.into());
+    let (a, b) = tokio::join!(replace("a"), replace("b"));
+
+    let (winner, refusal) = if a.is_ok() { ("a", b) } else { ("b", a) };
+    assert_eq!(refusal.unwrap_err().kind, StorageErrorKind::AlreadyExists);
+    assert_eq!(storage.get("claim").await.unwrap(), winner);
+    let seen = server.seen();
+    let mut replacements = seen.iter().filter(|it| it.method == Method::PUT).skip(1);
+    assert!(replacements.all(|it| !it.header("if-match").is_empty()));
+}
+
 /// A server that ignores OSS's header as any other would lose an object without a sign.
 #[tokio::test]
 async fn a_header_that_is_ignored_is_not_relied_on() {

@@ -12,6 +12,9 @@ pub const DEFAULT_FLUSH_SECONDS: u64 = 180;
 const MIN_SECONDS: u64 = 5;
 /// Beyond this, requests gain little: TiKV flushes after four fifths of its interval.
 const MAX_REQUESTED_SECONDS: u64 = 120;
+/// Each round overwrites the checkpoints and the catalog. Some MinIO releases refuse more than 10,000 versions of an object, and a
+/// lifecycle rule needs up to two days to delete them.
+const VERSIONED_SECONDS: u64 = 40;
 /// A meta grows with the regions of its store, even if it is empty.
 const META_BYTES_PER_SECOND: u64 = 16 << 10;
 
@@ -67,6 +70,8 @@ pub struct Facts {
     pub stores: u64,
     /// The average size of a recent meta.
     pub meta_bytes: u64,
+    /// Whether the archive is in a versioned bucket of a server that may limit the versions of an object.
+    pub may_limit_versions: bool,
     /// The archive and its copy.
     pub logs: Vec<RetainedLog>,
 }
@@ -83,6 +88,8 @@ pub enum FlushLimit {
     ObjectBudget,
     /// The size of the metas.
     MetaSize,
+    /// The versions of an object that an S3-compatible server may allow.
+    ObjectVersions,
     /// The archive or its copy has no retention period.
     NoRetention,
     /// BR or a version up to 0.3.0 began the archive.
@@ -161,6 +168,9 @@ fn within_budget(facts: &Facts) -> (u64, FlushLimit) {
         facts.meta_bytes / META_BYTES_PER_SECOND,
         FlushLimit::MetaSize,
     )];
+    if facts.may_limit_versions {
+        limits.push((VERSIONED_SECONDS, FlushLimit::ObjectVersions));
+    }
     for log in &facts.logs {
         let Some(seconds) = log.seconds else {
             return (DEFAULT_FLUSH_SECONDS, FlushLimit::NoRetention);
@@ -189,6 +199,7 @@ impl fmt::Display for FlushPace {
             FlushLimit::Setting => ", as set by `log-backup.max-flush-interval`",
             FlushLimit::ObjectBudget => ", to limit the number of retained objects",
             FlushLimit::MetaSize => ", to limit the metadata of many regions",
+            FlushLimit::ObjectVersions => ", to limit the versions of objects in this bucket",
             FlushLimit::NoRetention => {
                 "; more often with `--retention`, and `--copy-retention` for a copy"
             }
@@ -227,6 +238,7 @@ mod tests {
             },
             stores: 3,
             meta_bytes: 500,
+            may_limit_versions: false,
             logs: vec![log("s3://b/p", Some(14))],
         }
     }
@@ -281,6 +293,21 @@ mod tests {
             }),
             (15, true, FlushLimit::MetaSize)
         );
+    }
+
+    #[test]
+    fn versions_lengthen_it_unless_it_is_set() {
+        for (setting, expected) in [
+            (Setting::Unset, (40, true, FlushLimit::ObjectVersions)),
+            (Setting::Fixed(5), (5, true, FlushLimit::Setting)),
+        ] {
+            let facts = Facts {
+                setting,
+                may_limit_versions: true,
+                ..defaults()
+            };
+            assert_eq!(chosen(&facts), expected);
+        }
     }
 
     #[test]

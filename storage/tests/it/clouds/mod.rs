@@ -190,6 +190,8 @@ pub struct Model {
     pub pages: Pages,
     /// Knows no conditional writes, as Alibaba's OSS, which has a header of its own.
     pub is_oss: bool,
+    /// Compares `If-Match` with the ETag without its quotes, as Ceph 16.
+    pub is_ceph: bool,
     /// Bytes that arrive in a second, whoever sends them.
     rate: Option<u64>,
     /// The answer to each deletion of an Azure batch instead of doing it.
@@ -224,8 +226,13 @@ impl Model {
     /// Whether the object still is the version that a write asks for, if it asks for one.
     pub fn is_expected(&self, key: &str, asked: &Asked) -> bool {
         let tag = self.objects.get(key).map(|(_, tag)| tag.to_string());
+        let matched = asked.header("if-match");
         let tags = [
-            asked.header("if-match").trim_matches('"'),
+            if self.is_ceph {
+                matched
+            } else {
+                matched.trim_matches('"')
+            },
             asked.header("x-goog-if-generation-match"),
         ];
         let mut wanted = tags.iter().filter(|tag| !["", "0"].contains(tag));
@@ -371,6 +378,10 @@ impl CloudServer {
 
     pub fn be_oss(&self) {
         self.model().is_oss = true;
+    }
+
+    pub fn be_ceph(&self) {
+        self.model().is_ceph = true;
     }
 
     /// Takes so many bytes a second from all together.

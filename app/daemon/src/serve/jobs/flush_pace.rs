@@ -19,6 +19,7 @@ use tokio::time::{sleep, timeout};
 use super::host::TaskHost;
 use super::settings::Settings;
 use crate::config::Interval;
+use crate::storage;
 
 /// The pause doubles up to its maximum: at first, stores may be starting and no meta shows its size.
 const FIRST_PAUSE: Duration = Duration::from_secs(15);
@@ -58,7 +59,9 @@ pub(super) async fn follow(
     let mut pause = FIRST_PAUSE;
     loop {
         match read_facts(host, merged, routine, setting, slowest).await {
-            Ok(facts) => {
+            // The interval of TiKV may have been set on purpose.
+            Ok(None) => {}
+            Ok(Some(facts)) => {
                 let pace = FlushPace::choose(&facts);
                 if host.flush_pace.lock().replace(pace) != Some(pace) {
                     tracing::info!(task = host.task.name, "the stores flush {pace}");
@@ -96,13 +99,14 @@ pub(super) async fn request_first_checkpoint(host: TaskHost) {
     let _ = timeout(FIRST_CHECKPOINT_TIMEOUT, requesting).await;
 }
 
+/// Returns `None` if the pace depends on the setting of TiKV, and no store shows it.
 async fn read_facts(
     host: &TaskHost,
     merged: &Settings,
     routine: Routine,
     setting: Setting,
     sidecar_seconds: u64,
-) -> Result<Facts, Failure> {
+) -> Result<Option<Facts>, Failure> {
     let (cluster, storage) = (&host.runner.cluster, host.open_archive()?);
     let (stores, now) = (cluster.tikv_stores().await?, cluster.now().await?);
     let catalog = read_catalog(host).await?;
@@ -113,6 +117,9 @@ async fn read_facts(
     };
     if host.runner.config.source == Source::Builtin {
         let longest = own_log_backup::longest_interval(cluster, &stores).await;
+        if longest.is_none() && setting == Setting::Unset {
+            return Ok(None);
+        }
         writers = Writers {
             seconds: longest.map_or(DEFAULT_FLUSH_SECONDS, |(interval, _)| interval.as_secs()),
             takes_requests: !stores
@@ -148,12 +155,16 @@ async fn read_facts(
         meta_bytes =
             metas.iter().map(|meta| meta.object.size).sum::<u64>() / metas.len().max(1) as u64;
     }
-    Ok(Facts {
+    let is_chosen = merged.retention_seconds.is_some() && !matches!(setting, Setting::Fixed(_));
+    let may_limit_versions = is_chosen
+        && storage::may_limit_versions(&host.task.info, &host.runner.config.storage).await?;
+    Ok(Some(Facts {
         setting,
         is_new_archive: catalog.upkeep.snapshots_by_need,
         writers,
         stores: stores.len() as u64,
         meta_bytes,
+        may_limit_versions,
         logs,
-    })
+    }))
 }
