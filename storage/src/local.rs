@@ -7,6 +7,8 @@
 //!
 //! Listing a missing directory is an error. Whether the first write creates it is decided by [`Requires`].
 
+use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::fs::{self, Metadata};
 use std::io::{self, ErrorKind};
 use std::ops::Range;
@@ -74,21 +76,22 @@ impl LocalStorage {
         }
     }
 
-    /// The objects whose names begin with `prefix` and sort behind `after`, sorted, each described by `describe`.
-    async fn list_as<T: Ord + Send + 'static>(
+    /// The first objects whose names begin with `prefix` and sort behind `after`, sorted, each described by `describe`.
+    async fn list_as<T: Send + 'static>(
         &self,
         prefix: &str,
         after: &str,
+        most: usize,
         describe: fn(ObjectInfo, &Metadata) -> T,
     ) -> Result<Vec<T>> {
         let context = self.objects.context("list", prefix);
         name::check_prefix(prefix, context)?;
         self.check_root("list")?;
         let (root, wanted, after) = (self.root.clone(), prefix.to_owned(), after.to_owned());
-        let listing = self.blocking(context, move |_| list(&root, &wanted, &after, describe));
-        let mut found = listing.await?;
-        found.sort_unstable();
-        Ok(found)
+        self.blocking(context, move |_| {
+            list(&root, &wanted, &after, most, describe)
+        })
+        .await
     }
 
     async fn write(&self, path: &str, data: Payload, existing: Existing) -> Result<()> {
@@ -129,25 +132,26 @@ impl Storage for LocalStorage {
     }
 
     async fn list(&self, prefix: &str) -> Result<Vec<ObjectInfo>> {
-        self.list_as(prefix, "", |object, _| object).await
+        self.list_as(prefix, "", usize::MAX, |object, _| object)
+            .await
     }
 
     async fn list_versions(&self, prefix: &str) -> Result<Vec<ObjectVersion>> {
         self.list_after(prefix, "", usize::MAX).await
     }
 
-    /// Reads all names, in whichever order they come, but looks only at the files behind `after`.
+    /// Reads all names, in whichever order they come, but looks only at the files that can be among the first.
     async fn list_after(
         &self,
         prefix: &str,
         after: &str,
-        _most: usize,
+        most: usize,
     ) -> Result<Vec<ObjectVersion>> {
         let describe = |object, meta: &Metadata| ObjectVersion {
             object,
             version: Some(version_of(meta)),
         };
-        self.list_as(prefix, after, describe).await
+        self.list_as(prefix, after, most, describe).await
     }
 
     async fn delete(&self, path: &str) -> Result<()> {
@@ -172,15 +176,20 @@ impl Storage for LocalStorage {
 
 fn remove_leftovers(root: &Path, older_than: Duration) -> io::Result<u64> {
     let mut removed = 0;
-    visit_files(root, root, "", "", |path, meta| {
-        let leftover = path
-            .file_name()
-            .and_then(|n| n.to_str())
-            .is_some_and(name::is_leftover);
-        if leftover && is_older(&meta, older_than) && fs::remove_file(&path).is_ok() {
-            removed += 1;
-        }
-    })?;
+    visit_files(
+        root,
+        root,
+        |_| true,
+        |path, meta| {
+            let leftover = path
+                .file_name()
+                .and_then(|n| n.to_str())
+                .is_some_and(name::is_leftover);
+            if leftover && is_older(&meta, older_than) && fs::remove_file(&path).is_ok() {
+                removed += 1;
+            }
+        },
+    )?;
     Ok(removed)
 }
 
@@ -189,27 +198,42 @@ fn version_of(meta: &Metadata) -> String {
     format!("{} {}.{}", meta.ino(), meta.ctime(), meta.ctime_nsec())
 }
 
-/// The objects whose names begin with `prefix` and sort behind `after`, unsorted.
+/// See [`LocalStorage::list_as`].
 fn list<T>(
     root: &Path,
     prefix: &str,
     after: &str,
+    most: usize,
     describe: fn(ObjectInfo, &Metadata) -> T,
 ) -> io::Result<Vec<T>> {
     let directory = prefix
         .rsplit_once('/')
         .map_or(root.to_path_buf(), |(dir, _)| root.join(dir));
-    let mut objects = Vec::new();
-    visit_files(root, &directory, prefix, after, |path, meta| {
+    let objects = RefCell::new(BTreeMap::<String, T>::new());
+    let is_wanted = |name: &str| {
+        let found = objects.borrow();
+        // The names in a folder sort behind its own. If `after` begins with that, some may be behind `after` too.
+        name.starts_with(prefix)
+            && (name >= after || after.starts_with(name))
+            && (found.len() < most
+                || found
+                    .last_key_value()
+                    .is_some_and(|(last, _)| name < last.as_str()))
+    };
+    visit_files(root, &directory, is_wanted, |path, meta| {
         // A name that is not UTF-8 is no object's.
         if let Some(name) =
             name_of(root, &path).filter(|name| is_listed(name, prefix) && *name > after)
         {
             let (path, size) = (name.to_owned(), meta.len());
-            objects.push(describe(ObjectInfo { path, size }, &meta));
+            let mut found = objects.borrow_mut();
+            found.insert(path.clone(), describe(ObjectInfo { path, size }, &meta));
+            if found.len() > most {
+                found.pop_last();
+            }
         }
     })?;
-    Ok(objects)
+    Ok(objects.into_inner().into_values().collect())
 }
 
 fn name_of<'a>(root: &Path, path: &'a Path) -> Option<&'a str> {
@@ -217,13 +241,11 @@ fn name_of<'a>(root: &Path, path: &'a Path) -> Option<&'a str> {
 }
 
 /// Visits every file below a directory, links followed. What vanishes meanwhile is left out; what is there
-/// and cannot be looked at is an error, unless it is foreign. Files whose names do not begin with `prefix`, or sort up to `after`, may be
-/// left out.
+/// and cannot be looked at is an error, unless it is foreign. Files and folders whose names are not wanted are left out.
 fn visit_files(
     root: &Path,
     directory: &Path,
-    prefix: &str,
-    after: &str,
+    is_wanted: impl Fn(&str) -> bool,
     mut visit: impl FnMut(PathBuf, Metadata),
 ) -> io::Result<()> {
     let mut directories = vec![directory.to_path_buf()];
@@ -245,11 +267,7 @@ fn visit_files(
             let name = folder
                 .zip(entry.file_name().to_str())
                 .map(|(folder, file)| [folder, separator, file].concat());
-            let is_unwanted = |name: &str| {
-                // If `after` begins with the name, this may be a folder with later names in it.
-                !name.starts_with(prefix) || name < after && !after.starts_with(name)
-            };
-            if name.as_deref().is_some_and(is_unwanted) {
+            if name.is_some_and(|name| !is_wanted(&name)) {
                 continue;
             }
             let path = entry.path();

@@ -26,8 +26,8 @@ use crate::transfer::{Transfer, Write, tolerate, unless_refused};
 
 /// How far before the checkpoint each pass watches the objects.
 const WATCHED_MS: u64 = 60 * 60 * 1000;
-/// Objects of each kind that are watched: one page of a listing.
-const MAX_WATCHED: usize = 1_000;
+/// Objects of each kind that are watched. Requested flushes write at most 9,000 log files into the folders of two hours.
+const MAX_WATCHED: usize = 10_000;
 /// The folders of log files are named after days.
 const LOG_PREFIX: &str = "v1/2";
 

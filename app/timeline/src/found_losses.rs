@@ -2,7 +2,7 @@
 
 use pitr_archive::Damage;
 use pitr_archive::inventory::gaps::{last_dependent_commit, oldest_record};
-use pitr_archive::open::meta_paths;
+use pitr_archive::open::MetaNames;
 use pitr_archive::verdict::Judgement;
 use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
@@ -19,6 +19,18 @@ impl Timeline {
         !self.is_read_only && matches!(failure.code, Code::ArchiveDamaged | Code::ArchiveIncomplete)
     }
 
+    /// Returns the names of the metas that may have records from a time on. The paths of all would take hundreds of megabytes.
+    async fn metas_reaching(&self, first: Ts) -> Result<Vec<MetaName>, Failure> {
+        let (mut names, mut metas) = (MetaNames::all(self.storage()), Vec::new());
+        while let Some(listed) = names.next().await? {
+            let name = MetaName::parse(&listed.object.path).ok();
+            metas.extend(name.filter(|name| {
+                !name.is_marked_empty() && (name.max_ts.is_zero() || first <= name.max_ts)
+            }));
+        }
+        Ok(metas)
+    }
+
     /// Records a log file or a meta that is missing or damaged, and ignores other objects. Returns whether it was recorded.
     pub async fn record_log_damage(&self, damage: &Damage, failure: &Failure) -> bool {
         let object = &damage.object;
@@ -28,11 +40,10 @@ impl Timeline {
             return false;
         }
         // Without the names of the metas, all later commits count as affected.
-        let paths = meta_paths(self.storage()).await.unwrap_or_default();
-        let metas: Vec<_> = paths
-            .iter()
-            .filter_map(|path| MetaName::parse(path).ok())
-            .collect();
+        let metas = self
+            .metas_reaching(oldest_record(object))
+            .await
+            .unwrap_or_default();
         let Some(log_until) = last_dependent_commit(object, &metas).or(self.info().log_max) else {
             return false;
         };

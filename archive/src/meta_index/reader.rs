@@ -28,8 +28,8 @@ const WORTH_TRUST: u64 = 10_000;
 /// If more metas are newer than the index, and more than a tenth of those in it, it is still being written. A reader that lists reads
 /// more of them at a time.
 const MOST_NEWER: u64 = 2000;
-/// The memory that a proof needs to cache one meta. A listing that is too long for that drops the versions, which do not compress.
-const CACHED_META_BYTES: u64 = 2048;
+/// No proof can cache more metas than this, so a longer listing drops the versions, which do not compress.
+const MAX_VERSIONS: usize = 200_000;
 /// Copies that are handed out before others get a turn: there is nothing to wait for between them.
 const TURN: u32 = 256;
 /// A part is read for as many metas, or more. Fewer are read from their own objects.
@@ -73,13 +73,12 @@ struct OpenPart {
 impl Metas {
     /// All metas there are, listed.
     pub async fn listing(archive: &Archive) -> Result<Metas, StorageError> {
-        let max_versions = archive.env().budget.limit() / CACHED_META_BYTES;
         let (mut names, mut listed) = (Names::all(archive.storage()), PackedList::default());
         let (mut has_old_names, mut lacks_versions) = (false, false);
         while let Some(ObjectVersion { object, version }) = names.next().await? {
             has_old_names |=
                 MetaName::parse(&object.path).is_ok_and(|name| name.generation < Generation::G2);
-            lacks_versions = listed.len() as u64 >= max_versions;
+            lacks_versions = listed.len() >= MAX_VERSIONS;
             listed.push((
                 object.path,
                 object.size,

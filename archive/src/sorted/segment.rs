@@ -20,10 +20,11 @@ use crate::slices::Slice;
 /// What the metadata of a slice takes in memory, about.
 const SLICE_MEMORY: u64 = 512;
 
-/// Metas whose records are in no part, and the parts that there are.
+/// Selects among the metas whose records are in no part.
 async fn all_unsorted(
     storage: &SharedStorage,
-) -> Result<(Vec<ObjectInfo>, Vec<SortedPartName>), StorageError> {
+    request: &SortRequest,
+) -> Result<Unsorted, StorageError> {
     let (mut names, mut listed) = (Names::all(storage), PackedList::default());
     while let Some(meta) = names.next().await? {
         listed.push((meta.object.path, meta.object.size))?;
@@ -32,38 +33,106 @@ async fn all_unsorted(
     listed.for_each(|(path, size)| {
         candidates.add(&ObjectInfo { path, size });
     })?;
-    let (sorted, mut metas) = (candidates.choose(), Vec::new());
-    listed.for_each(|(path, size)| {
-        metas.extend(Some(ObjectInfo { path, size }).filter(|meta| !sorted.has(meta)));
-    })?;
-    Ok((metas, sorted.names))
+    let (sorted, mut unsorted) = (candidates.choose(), Selection::new(request));
+    for page in listed.pages() {
+        for (path, size) in page? {
+            let meta = ObjectInfo { path, size };
+            if !sorted.has(&meta) {
+                unsorted.add(meta)?;
+            }
+        }
+    }
+    unsorted.finish(sorted.names)
 }
 
-/// Metas behind the newest parts of their stores.
+/// Selects among the metas behind the newest parts of their stores.
 async fn newest_unsorted(
     storage: &SharedStorage,
-    stores: Option<&BTreeSet<u64>>,
-) -> Result<Vec<ObjectInfo>, StorageError> {
+    request: &SortRequest,
+) -> Result<Unsorted, StorageError> {
     let sorted = sorted_until(storage).await?;
     let until = |store: &u64| sorted.get(store).copied().unwrap_or_default();
-    let oldest = match stores {
+    let oldest = match &request.stores {
         Some(stores) => stores.iter().map(until).min(),
         None => sorted.values().copied().min(),
     };
     let begin = position(oldest.unwrap_or_default().next());
-    let (mut names, mut metas) = (Names::between(storage, begin, None), Vec::new());
+    let (mut names, mut unsorted) = (
+        Names::between(storage, begin, None),
+        Selection::new(request),
+    );
     while let Some(meta) = names.next().await? {
         if flush_of(&meta.object.path).is_some_and(|(store, flush_ts)| until(&store) < flush_ts) {
-            metas.push(meta.object);
+            unsorted.add(meta.object)?;
         }
     }
-    Ok(metas)
+    unsorted.finish(Vec::new())
+}
+
+/// The flushes of a store in the order of time. An idle store never has enough for a part, so these can be all of its flushes.
+#[derive(Default)]
+struct Flushes {
+    first: VecDeque<(Ts, ObjectInfo)>,
+    /// The time, the path and the size of the others.
+    later: PackedList<(u64, String, u64)>,
+}
+
+impl Flushes {
+    fn len(&self) -> usize {
+        self.first.len() + self.later.len()
+    }
+
+    fn pop(&mut self) -> Result<Option<(Ts, ObjectInfo)>, StorageError> {
+        if self.first.is_empty() {
+            let unpack = |(at, path, size)| (Ts::new(at), ObjectInfo { path, size });
+            self.first = self.later.pop_page()?.into_iter().map(unpack).collect();
+        }
+        Ok(self.first.pop_front())
+    }
+}
+
+/// Collects the metas that a request asks for.
+pub(super) struct Selection<'a> {
+    request: &'a SortRequest,
+    stores: BTreeMap<u64, Flushes>,
+}
+
+impl<'a> Selection<'a> {
+    pub fn new(request: &'a SortRequest) -> Self {
+        Selection {
+            request,
+            stores: BTreeMap::new(),
+        }
+    }
+
+    pub fn add(&mut self, meta: ObjectInfo) -> Result<(), StorageError> {
+        let Some((store_id, flush_ts)) = flush_of(&meta.path) else {
+            return Ok(());
+        };
+        let mut wanted = self.request.stores.iter();
+        if wanted.all(|ids| ids.contains(&store_id)) && flush_ts <= self.request.until {
+            let of_store = self.stores.entry(store_id).or_default();
+            of_store
+                .later
+                .push((flush_ts.get(), meta.path, meta.size))?;
+        }
+        Ok(())
+    }
+
+    pub fn finish(mut self, parts: Vec<SortedPartName>) -> Result<Unsorted, StorageError> {
+        for flushes in self.stores.values_mut() {
+            flushes.later.sort_by_key(Clone::clone)?;
+        }
+        Ok(Unsorted {
+            stores: self.stores,
+            parts,
+        })
+    }
 }
 
 /// Flushes that are in no part yet. They are looked for once, and then taken from here part by part.
 pub struct Unsorted {
-    /// By store, in the order of time.
-    stores: BTreeMap<u64, VecDeque<(Ts, ObjectInfo)>>,
+    stores: BTreeMap<u64, Flushes>,
     /// Parts that there are: new ones do not overlap them.
     parts: Vec<SortedPartName>,
 }
@@ -74,36 +143,11 @@ impl Unsorted {
         storage: &SharedStorage,
         request: &SortRequest,
     ) -> Result<Self, StorageError> {
-        let (metas, parts) = if request.looks_back {
-            all_unsorted(storage).await?
+        if request.looks_back {
+            all_unsorted(storage, request).await
         } else {
-            let newest = newest_unsorted(storage, request.stores.as_ref()).await?;
-            (newest, Vec::new())
-        };
-        Ok(Unsorted::select(metas, parts, request))
-    }
-
-    /// Those of `metas` that are asked for.
-    pub(super) fn select(
-        metas: Vec<ObjectInfo>,
-        parts: Vec<SortedPartName>,
-        request: &SortRequest,
-    ) -> Self {
-        let mut stores = BTreeMap::<u64, VecDeque<(Ts, ObjectInfo)>>::new();
-        for meta in metas {
-            let Some((store_id, flush_ts)) = flush_of(&meta.path) else {
-                continue;
-            };
-            let mut wanted = request.stores.iter();
-            if wanted.all(|ids| ids.contains(&store_id)) && flush_ts <= request.until {
-                let of_store = stores.entry(store_id).or_default();
-                of_store.push_back((flush_ts, meta));
-            }
+            newest_unsorted(storage, request).await
         }
-        for metas in stores.values_mut() {
-            metas.make_contiguous().sort();
-        }
-        Unsorted { stores, parts }
     }
 
     /// The number of flushes that are left.
@@ -124,7 +168,7 @@ impl Unsorted {
             let store_id = *store.key();
             let metas = store.get_mut();
             let found = Segment::take(archive, request, pace, store_id, metas, &parts).await?;
-            if store.get().is_empty() {
+            if store.get().len() == 0 {
                 store.remove();
             }
             if found.is_some() {
@@ -168,12 +212,12 @@ impl Segment {
         request: &SortRequest,
         pace: &Pace,
         store_id: u64,
-        metas: &mut VecDeque<(Ts, ObjectInfo)>,
+        metas: &mut Flushes,
         parts: &[&SortedPartName],
     ) -> Result<Option<Segment>, SortError> {
         let most_slices = archive.env().budget.limit() / 4 / SLICE_MEMORY;
         let mut segment: Option<Segment> = None;
-        while let Some((flush_ts, meta)) = metas.pop_front() {
+        while let Some((flush_ts, meta)) = metas.pop()? {
             // Flushes with one ts stay together.
             if let Some(open) = &segment {
                 if open.until < flush_ts {
@@ -185,7 +229,7 @@ impl Segment {
                         .iter()
                         .any(|part| open.until <= part.after && part.until < flush_ts);
                     if is_full || (is_cut && open.plain_bytes >= request.least_bytes) {
-                        metas.push_front((flush_ts, meta));
+                        metas.first.push_front((flush_ts, meta));
                         return Ok(segment);
                     }
                     if is_cut {

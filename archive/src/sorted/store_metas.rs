@@ -12,7 +12,7 @@ use pitr_storage::{ObjectInfo, StorageError};
 
 use super::parts::{flush_of, store_sorted_until};
 use super::request::SortRequest;
-use super::segment::Unsorted;
+use super::segment::{Selection, Unsorted};
 use crate::open::Archive;
 use crate::open::names::Names;
 
@@ -93,13 +93,15 @@ impl StoreMetas {
         known.is_complete |= needs_listing;
         known.sizes.extend(listed);
         known.sizes.retain(|path, _| is_unsorted(path));
-        let metas = known.sizes.iter().map(|(path, size)| ObjectInfo {
-            path: path.clone(),
-            size: *size,
-        });
-        let unsorted = Unsorted::select(metas.collect(), Vec::new(), request);
+        let mut unsorted = Selection::new(request);
+        for (path, size) in &known.sizes {
+            unsorted.add(ObjectInfo {
+                path: path.clone(),
+                size: *size,
+            })?;
+        }
         known.trim();
-        Ok(unsorted)
+        unsorted.finish(Vec::new())
     }
 }
 

@@ -294,9 +294,25 @@ async fn newest_meta(
         }
     }
 
-    let listed = storage.list(META_DIR).await?;
-    let metas = listed.into_iter().filter_map(|object| own(object.path));
-    Ok(metas.max_by_key(|(name, _)| name.flush_ts))
+    // A new store has no meta, but the others may have a million.
+    const PAGE: usize = 16_000;
+    let (mut after, mut newest) = (String::new(), None);
+    loop {
+        let listed = storage.list_after(META_DIR, &after, PAGE).await?;
+        let next = listed
+            .get(PAGE - 1..)
+            .and_then(<[_]>::last)
+            .map(|it| it.object.path.clone());
+        let metas = listed.into_iter().filter_map(|it| own(it.object.path));
+        newest = newest
+            .into_iter()
+            .chain(metas)
+            .max_by_key(|(name, _)| name.flush_ts);
+        match next {
+            Some(last) => after = last,
+            None => return Ok(newest),
+        }
+    }
 }
 
 /// What the last meta of a store tells of its writer, for those of the next one.

@@ -18,6 +18,8 @@ use serde::Serialize;
 pub const PART_BYTES: u64 = 256 << 20;
 /// What sidecars take for worth a part: less than this is read as fast as it is.
 pub const LEAST_BYTES: u64 = 16 << 20;
+/// The same for a log with requested flushes, in which even this can be thousands of flushes.
+pub const LEAST_PACED_BYTES: u64 = 2 << 20;
 
 /// What was sorted.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, JsonSchema)]

@@ -6,11 +6,12 @@ use std::time::Duration;
 use pitr_archive::sorted::pace::Limits;
 use pitr_failure::Failure;
 use pitr_jobs::{Flushes, Host, Job, LogSorting, VolumeSorting};
+use pitr_operations::log::compact::LEAST_PACED_BYTES;
 
 use super::host::TaskHost;
 
-/// Less than usual, because even this can be thousands of flushes.
-const MIN_BYTES: u64 = 2 << 20;
+/// A job waits ever longer while there is little to sort, but a burst of changes must not leave a day of flushes unsorted.
+const MAX_PACED_PAUSE: Duration = Duration::from_secs(3 * 3600);
 
 /// Both run in one job, so that they never sort the same flushes.
 pub(super) struct DefaultSorting {
@@ -52,8 +53,8 @@ impl<J: Job<TaskHost>> Scheduled<J> {
 impl DefaultSorting {
     /// Returns `None` if the settings allow neither.
     pub fn new(volumes: Option<VolumeSorting>, paced: Option<Limits>) -> Option<Self> {
-        let paced =
-            paced.map(|limits| LogSorting::new(Flushes::of_all_stores(), limits, MIN_BYTES));
+        let paced = paced
+            .map(|limits| LogSorting::new(Flushes::of_all_stores(), limits, LEAST_PACED_BYTES));
         (volumes.is_some() || paced.is_some()).then(|| DefaultSorting {
             volumes: volumes.map(Scheduled::new),
             paced: paced.map(Scheduled::new),
@@ -80,14 +81,16 @@ impl Job<TaskHost> for DefaultSorting {
 
     async fn run(&mut self, host: &TaskHost) -> Result<(), Failure> {
         let elapsed = self.pause();
+        let mut of_volumes = Ok(());
         if let Some(volumes) = &mut self.volumes {
-            volumes.advance(host, elapsed, true).await?;
+            of_volumes = volumes.advance(host, elapsed, true).await;
         }
         if let Some(paced) = &mut self.paced {
             let is_paced = host.requested_flush_seconds().is_some();
             let can_read = !host.task.is_encrypted() || host.open_archive()?.keys().is_some();
             paced.advance(host, elapsed, is_paced && can_read).await?;
+            paced.due_in = paced.due_in.min(MAX_PACED_PAUSE);
         }
-        Ok(())
+        of_volumes
     }
 }
