@@ -111,8 +111,8 @@ class Present(unittest.TestCase):
             dav.must("DELETE", "photos")
 
         volume.webdav(accident)
-        bursts = self.run_command("volumes", "history", "--bursts", "--wait", "0s", *self.pd)
-        self.assertRegex(bursts.stderr, "the archive ends at .* may be missing")
+        for search in ("volumes", "history", "--bursts"), ("archive", "find", "--contains", "photos"):
+            self.assertRegex(self.run_command(*search, "--wait", "0s", *self.pd).stderr, "the archive ends at .* may be missing")
         recover = "volumes", "recover", "--juicefs", JUICEFS, "--to", self.place.path("recovered")
         self.run_command(*recover, "/photos", *self.pd)
         self.assertCountEqual([file.name for file in self.place.path("recovered").iterdir()], names[1:])

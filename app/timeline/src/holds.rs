@@ -77,7 +77,23 @@ pub async fn keep_ahead(
         wait(hold.at.ts()).await?;
         check_again(archive, hold.at.ts()).await
     };
-    match Box::pin(checking).await {
+    let checked = Box::pin(checking).await;
+
+    // The wait can take minutes, in which a user may give the name to another time.
+    let current = Archive::open(archive.storage().clone(), archive.env().clone()).await;
+    if let Ok(current) = current
+        && let Ok(pins) = list(&current).await
+        && !pins
+            .iter()
+            .any(|pin| pin.name == name && pin.at.tso == hold.at.tso)
+    {
+        let what = format!("the pin {name} was released while this command waited");
+        return Err(Failure::new(Code::ObjectNotFound, what)
+            .at(&archive.info.uri)
+            .effect(format!("it does not protect {}", time::line(hold.at.ts())))
+            .action(advice![command!["keep", Archive], " lists the pins"]));
+    }
+    match checked {
         Ok(Some(warning)) => tracing::warn!("{warning}"),
         Ok(None) => {}
         Err(failure) if existed => return Err(failure.effect("the existing pin is unchanged")),

@@ -18,7 +18,7 @@ use pitr_archive::Archive;
 use pitr_authority::process::ProcessName;
 use pitr_cluster::tasks::Task;
 use pitr_failure::{Code, Failure};
-use pitr_format::Ts;
+use pitr_format::{Class, Ts};
 use pitr_foundation::cluster::{Cluster, flush};
 use pitr_foundation::time::{self, Point};
 use tokio::time::{Instant, sleep, timeout};
@@ -147,7 +147,17 @@ impl Present {
                 return Err(behind(&archive, reason.unwrap_or(&late)));
             }
             sleep((began.elapsed() / 20).clamp(MIN_POLL, MAX_POLL)).await;
-            archive = Archive::open(archive.storage().clone(), archive.env().clone()).await?;
+            match Archive::open(archive.storage().clone(), archive.env().clone()).await {
+                Ok(current) => {
+                    // TiDB may advance a log whose `serve` was stopped.
+                    if current.info.log_max > archive.info.log_max {
+                        last_running = Instant::now();
+                    }
+                    archive = current;
+                }
+                Err(error) if error.class() == Class::Retry && began.elapsed() < limit => {}
+                Err(error) => return Err(error.into()),
+            }
         }
     }
 
@@ -285,6 +295,33 @@ mod tests {
         let kept = holds::keep_ahead(&archive, "upgrade", present.at, wait).await;
         assert_eq!(kept.unwrap_err().code, Code::ArchiveBehind);
         assert_eq!(pins().await, 0);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_wait_neither_removes_nor_reports_the_pin_of_another_command() {
+        for waits_in_vain in [false, true] {
+            let end = time::local_now();
+            let archive = ending_at(end).await;
+            let (present, earlier) = (Present::of_archive(&archive), end.earlier(HOUR_MS));
+            let current = async || catalog::open(archive.storage()).await.unwrap();
+            let wait = async |at| {
+                holds::release(&current().await, "accident").await?;
+                holds::keep_log(&current().await, "accident", earlier).await?;
+                if !waits_in_vain {
+                    fixture::set_checkpoint(archive.storage(), at).await;
+                }
+                present.wait(at, LIMIT).await.map(drop)
+            };
+
+            let kept = holds::keep_ahead(&archive, "accident", present.at, wait).await;
+
+            assert!(kept.is_err());
+            let pins = holds::list(&current().await).await.unwrap();
+            assert_eq!(
+                Vec::from_iter(pins.iter().map(|pin| pin.at.ts())),
+                [earlier]
+            );
+        }
     }
 
     #[tokio::test(start_paused = true)]

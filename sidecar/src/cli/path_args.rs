@@ -48,7 +48,12 @@ fn parse(text: &[u8]) -> Result<VolumePath, String> {
             "{rule}. The current directory no longer exists: specify a path that begins with `/`"
         ));
     };
-    let (folder, bytes) = (mounts::folder_at(&dir), path::unescape(text));
+    let Some(folder) = mounts::folder_at(&dir) else {
+        return Err(format!(
+            "{rule}. It is not known which folder this mount shows: specify a path that begins with `/`"
+        ));
+    };
+    let bytes = path::unescape(text);
     let local = VolumePath::simplified(&[folder.names(), path::split(&bytes)].concat());
     if local != from_root {
         return Err(format!(

@@ -1,6 +1,7 @@
 //! The flags and messages of the commands that wait for [the present](pitr_timeline::present).
 
 use std::pin::pin;
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use pitr_archive::Archive;
@@ -35,6 +36,8 @@ pub(super) struct PresentArgs {
     pd: PdArgs,
     #[command(flatten)]
     limit: WaitArgs,
+    #[arg(skip)]
+    awaited: OnceLock<Ts>,
 }
 
 impl PresentArgs {
@@ -82,9 +85,17 @@ impl PresentArgs {
             Err(failure) if failure.code == Code::ArchiveBehind => {
                 output::warn_of([format!("{}. The last changes may be missing", failure.what)]);
             }
-            waited => waited?,
+            waited => {
+                waited?;
+                self.awaited.get_or_init(|| at);
+            }
         }
         Ok(present.ended().is_none())
+    }
+
+    /// Returns the time that a successful wait was for. The archive may end minutes later.
+    pub fn awaited(&self) -> Option<Ts> {
+        self.awaited.get().copied()
     }
 
     /// [`PresentArgs::wait_or_warn`] for a source. Its relative times still count back from the call.

@@ -66,14 +66,18 @@ pub(crate) async fn describe(setting: &[u8], local: &[&[u8]]) -> Option<Mount> {
 }
 
 /// Returns the folder that a local directory shows of any volume, or the root if it is in no mount of JuiceFS. It may block briefly.
-pub fn folder_at(dir: &Path) -> VolumePath {
+///
+/// Returns `None` if the `--subdir` of the mount is unknown, because only its owner may read its configuration.
+pub fn folder_at(dir: &Path) -> Option<VolumePath> {
     let local = path::split(dir.as_os_str().as_bytes());
     let Some(entry) = innermost(table(), &local).filter(|it| it.volume.is_some()) else {
-        return VolumePath::default();
+        return Some(VolumePath::default());
     };
-    let config = read_config(&entry.point).unwrap_or_default();
+    let config = read_config(&entry.point)?;
     let inside = local[entry.point.names().len()..].to_vec();
-    VolumePath::simplified(&[subdir(&config), entry.root.names(), inside].concat())
+    Some(VolumePath::simplified(
+        &[subdir(&config), entry.root.names(), inside].concat(),
+    ))
 }
 
 fn subdir(config: &Value) -> Vec<&[u8]> {

@@ -6,7 +6,6 @@ use futures::TryStreamExt;
 use pitr_cluster::kv::complement;
 use pitr_failure::{Code, Failure, advice, command};
 use pitr_format::Ts;
-use pitr_foundation::cluster::flush;
 use pitr_foundation::time;
 use pitr_timeline::Timeline;
 use tokio::time::{sleep, timeout};
@@ -20,6 +19,7 @@ use crate::{Source, Standby, clients};
 /// The proof holds without it, but a client that is still running is more likely to be noticed.
 const MIN_IDLE: Duration = Duration::from_secs(5);
 const POLL: Duration = Duration::from_millis(500);
+const FLUSH_PAUSE: Duration = Duration::from_secs(2);
 
 pub(super) fn lossy(reason: &str) -> Failure {
     refusal(
@@ -192,12 +192,19 @@ async fn wait_until_archived(
         }
         Ok(())
     };
+    // The clients are stopped, so every second counts. Stores whose flushes fail are not asked.
+    let flushing = async {
+        loop {
+            origin.flush().await;
+            sleep(FLUSH_PAUSE).await;
+        }
+    };
     let waiting = async {
         tokio::select! {
             biased;
             archived = archived => archived,
             stopped = wait_for_stopped_log(origin, state) => Err(stopped),
-            never = flush::repeat(|| origin.flush()) => match never {},
+            never = flushing => never,
         }
     };
     timeout(limit, waiting).await.unwrap_or_else(|_| {

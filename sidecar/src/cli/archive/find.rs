@@ -3,14 +3,14 @@
 
 use std::time::Duration;
 
-use pitr_archive::Env;
 use pitr_archive::inspect::{self, Keys, Wanted};
+use pitr_archive::{Archive, Env};
 use pitr_failure::{Code, Failure, advice, command};
 use pitr_format::Ts;
-use pitr_foundation::time;
+use pitr_foundation::time::{self, Point};
 use pitr_juicefs::bursts::{Earlier, Start};
 use pitr_juicefs::folder_deletions::FolderDeletions;
-use pitr_timeline::archive;
+use pitr_timeline::{When, archive};
 
 use super::super::args::{OutputArgs, StorageArgs};
 use super::super::{Outcome, output, progress};
@@ -19,6 +19,7 @@ use super::printer::Printer;
 use super::record::Record;
 use super::window::WindowArgs;
 use crate::cli::key_args::KeyArgs;
+use crate::cli::present_args::PresentArgs;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -48,6 +49,8 @@ pub struct Args {
     #[command(flatten)]
     window: WindowArgs,
     #[command(flatten)]
+    present: PresentArgs,
+    #[command(flatten)]
     crypter: KeyArgs,
     #[command(flatten)]
     output: OutputArgs,
@@ -59,6 +62,13 @@ pub async fn run(args: Args) -> Outcome {
     let url = args.crypter.attach_to(&args.storage.storage)?;
     let storage = url.open_existing()?;
     let span = args.window.resolve(&storage).await?;
+    // The advice on deleted folders would otherwise name an earlier deletion. A damaged head does not prevent the search.
+    if args.contains.is_some()
+        && let Ok(archive) = Archive::open(storage.clone(), Env::default()).await
+    {
+        let until = When::given((span.to < Ts::MAX).then_some(Point::Tso(span.to)));
+        Box::pin(args.present.wait_or_warn(&archive, &until)).await?;
+    }
     let (text, searched) = match keys {
         // Records of other keys tell what was in a folder with this text in its name.
         Keys::With(text) => (Some(text), Keys::With(Vec::new())),

@@ -36,7 +36,7 @@ pub(super) enum Verb {
     /// Print the contents of a meta, log file, checkpoint or `backupmeta`.
     Cat(cat::Args),
     /// List all records of a key in the order in which they were archived.
-    Find(find::Args),
+    Find(Box<find::Args>),
     /// Copy an archive to a second storage, once or continuously.
     Copy(copy::Args),
     /// Replace damaged or lost objects with checked ones from a copy.
@@ -56,7 +56,7 @@ pub(super) async fn run(verb: Verb) -> Outcome {
             interruptible(|| reading(args.storage.storage.clone(), cat::run(args))).await
         }
         Verb::Find(args) => {
-            interruptible(|| reading(args.storage.storage.clone(), find::run(args))).await
+            interruptible(|| reading(args.storage.storage.clone(), find::run(*args))).await
         }
         Verb::Copy(args) if args.follow => Box::pin(copy::follow(args)).await,
         Verb::Copy(args) => interruptible(|| copy::run(args)).await,

@@ -118,7 +118,9 @@ pub async fn run(args: Args) -> Outcome {
     let end = until.clone().filter(|point| *point == Point::Latest);
     let catalog = catalog(past, &args.present, Since::At(Point::Tso(since)), end).await?;
     let latest = Some(catalog.period()[1]);
-    let until = until.unwrap_or(Point::Latest).resolve(now, latest)?;
+    // What was committed during the wait, such as a manual repair, is not part of the accident.
+    let called = args.present.awaited().map_or(Point::Latest, Point::Tso);
+    let until = until.unwrap_or(called).resolve(now, latest)?;
     let request = Request {
         names: args.names,
         selection: args
