@@ -106,7 +106,7 @@ class Checker:
 
     def check_checkpoint(self, name):
         data = self.objects[name].read_bytes()
-        if not re.fullmatch(r"[1-9]\d*\.ts", name[len(CHECKPOINT_DIR) :]):
+        if not re.fullmatch(r"(0|[1-9]\d*)\.ts", name[len(CHECKPOINT_DIR) :]):
             self.problem(name, "not named after a store")
         if len(data) != 8:
             self.problem(name, f"has {len(data)} bytes instead of 8")

@@ -56,7 +56,7 @@ class RecoveryPoint(unittest.TestCase):
         self.place.tikv_pitr("log", "flush", "-u", self.cluster.pd, "--task-name", "pitr")
         self.assertEqual(len(self.place.tikv_pitr("scan", "-s", self.archive, "--json").splitlines()), 3)
         self.assertLess(count_metas(other), count_metas(self.archive) - before - 1)
-        self.assertIn("the stores flush every 5s", self.place.tikv_pitr("status", "-u", self.cluster.pd, ends=(0, 21)))
+        self.assertIn("the stores are asked to flush every 5s", self.place.tikv_pitr("status", "-u", self.cluster.pd, ends=(0, 21)))
 
     def test_an_archive_of_an_older_version_needs_a_setting(self) -> None:
         self.place.tikv_pitr("log", "start", "-u", self.cluster.pd, "--task-name", "pitr", "-s", self.archive)

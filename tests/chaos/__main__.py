@@ -48,6 +48,9 @@ def parse(arguments: list[str], real_tikv: bool) -> argparse.Namespace:
 
 def choose_settings(args: argparse.Namespace, mode: str, real_tikv: bool, place: Workplace) -> Settings:
     varied = {name: getattr(args, name) or random.Random(f"{name} {mode} {args.seed}").choice(choices) for name, choices in VARIED.items()}
+    if not args.flushes:
+        # Of the two modes of a run, one always has the defaults.
+        varied["flushes"] = VARIED["flushes"][(args.seed + MODES.index(mode)) % 2]
     # Copies, so that a build during the run does not change what is tested.
     program = shutil.copy(args.program, place.path("tikv-pitr"))
     playground = shutil.copy(args.playground, place.path("tikv-pitr-playground"))

@@ -13,9 +13,8 @@ use pitr_archive::Archive;
 use pitr_archive::open::ArchiveInfo;
 use pitr_failure::Failure;
 use pitr_format::Ts;
-use pitr_format::object_name::{
-    CHECKPOINT_DIR, META_SUFFIX, MetaName, ROOT_DIR, SNAPSHOTS_DIR, checkpoint_path,
-};
+use pitr_format::catalog::upkeep::Cadence;
+use pitr_format::object_name::{CHECKPOINT_DIR, META_SUFFIX, MetaName, ROOT_DIR, SNAPSHOTS_DIR};
 use pitr_foundation::listing::Listing;
 use pitr_foundation::{json, time};
 use pitr_storage::{ObjectInfo, SharedStorage, StorageError};
@@ -259,10 +258,12 @@ impl ArchiveCost {
                     / measured.measured_seconds.max(1),
                 stored_bytes: measured.stored_bytes.log + measured.stored_bytes.snapshots,
             };
-            daily = Some(DailyWork::predict(
-                &cadence.unwrap_or(DEFAULT_CADENCE),
-                &amounts,
-            ));
+            // BR or an older version began such an archive, so its flushes are not requested.
+            let assumed = Cadence {
+                flush_seconds: 0,
+                ..DEFAULT_CADENCE
+            };
+            daily = Some(DailyWork::predict(&cadence.unwrap_or(assumed), &amounts));
         }
         Ok(ArchiveCost {
             daily,
@@ -404,9 +405,10 @@ impl Written {
         if !path.starts_with(ROOT_DIR) {
             return;
         }
-        if path.starts_with(CHECKPOINT_DIR) {
-            // That of the coordinator has the ID 0.
-            self.stores += u64::from(*path != checkpoint_path(0));
+        if let Some(name) = path.strip_prefix(CHECKPOINT_DIR) {
+            // That of the coordinator has the ID 0, and those of a copy have none.
+            let id = name.strip_suffix(".ts").and_then(|id| id.parse().ok());
+            self.stores += u64::from(id > Some(0_u64));
         } else if path.ends_with(META_SUFFIX) {
             let name = MetaName::parse(path);
             if name.is_ok_and(|name| name.date() > Some(since)) {

@@ -12,6 +12,8 @@ use crate::preflight::report::{Report, Verdict};
 const TITLE: &str = "flush interval";
 /// TiKV refuses a shorter interval.
 const MIN_TIKV_SECONDS: u64 = 10;
+/// More than a new coordinator needs for its first checkpoint.
+const MAX_DELAY_SECONDS: u64 = 60;
 
 pub(super) async fn check(
     report: &mut Report,
@@ -20,7 +22,17 @@ pub(super) async fn check(
 ) -> Result<(), Failure> {
     let pace = tasks.iter().find_map(|task| task.job_reports.flush_pace());
     if let Some(pace) = pace.filter(|pace| pace.requested) {
-        report.add(TITLE, format!("TiKV flushes {pace}"));
+        let lag = tasks
+            .iter()
+            .map(|task| task.lag_seconds)
+            .fold(0.0, f64::max);
+        if lag > (2 * pace.interval_seconds + MAX_DELAY_SECONDS) as f64 {
+            let found = format!("TiKV is asked to flush {pace}, but the log is {lag:.0} s behind");
+            let action = "if this lasts, look for long transactions, and check that `serve` reaches the status port of each store";
+            report.mend(TITLE, Verdict::Warn, found, action);
+        } else {
+            report.add(TITLE, format!("TiKV flushes {pace}"));
+        }
         return Ok(());
     }
     let stores = cluster.tikv_stores().await?;

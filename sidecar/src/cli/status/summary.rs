@@ -80,10 +80,14 @@ fn schedule(interval: SnapshotInterval) -> String {
 
 fn facts(task: &TaskReport) -> Vec<String> {
     let archive = &task.archive;
-    let pace = task
-        .job_reports
-        .flush_pace()
-        .map(|pace| format!("; the stores flush {pace}"));
+    let pace = task.job_reports.flush_pace().map(|pace| {
+        let verb = if pace.requested {
+            "are asked to flush"
+        } else {
+            "flush"
+        };
+        format!("; the stores {verb} {pace}")
+    });
     let mut lines = vec![
         field(
             "lag",
