@@ -27,7 +27,7 @@ use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_client::HealthClient;
 use tower::{Service as _, ServiceExt as _};
 
-use crate::system::{Client, Cluster};
+use crate::system::{Client, Cluster, Sidecar, wait_until};
 
 fn anywhere() -> SocketAddr {
     SocketAddr::from(([127, 0, 0, 1], 0))
@@ -92,6 +92,48 @@ async fn own_services_are_answered_and_all_others_are_the_stores() {
     assert_eq!(through, direct);
     assert!(through.region_error.is_some());
     in_background(move || drop(cluster)).await;
+}
+
+#[test]
+fn a_sidecar_relays_only_for_a_store_that_names_it() {
+    for (peer_address, is_relay) in [("", false), ("front:2", false), ("front:1", true)] {
+        let cluster = Cluster::start_with(|config| {
+            config.advertise_peer_addrs = vec![peer_address.to_owned()];
+        });
+        let sidecar = Sidecar::start_with(&cluster, "advertise-log-backup-addr = \"127.0.0.1:1\"");
+        let mut address = None;
+        wait_until("the log backup service is up", || {
+            let said = sidecar.said();
+            let line = said
+                .lines()
+                .find(|line| line.contains("the log backup service is up"));
+            address = line.and_then(|line| {
+                line.rsplit("127.0.0.1:")
+                    .next()?
+                    .split(|c: char| !c.is_ascii_digit())
+                    .next()?
+                    .parse::<u16>()
+                    .ok()
+            });
+            address.is_some()
+        });
+
+        let answer = tokio::runtime::Runtime::new().unwrap().block_on(async {
+            let port = channel(format!("127.0.0.1:{}", address.unwrap())).await;
+            TikvClient::new(port).kv_get(GetRequest::default()).await
+        });
+
+        let refusal = answer.err().map(|status| status.code());
+        assert_eq!(
+            refusal,
+            (!is_relay).then_some(Code::Unimplemented),
+            "{peer_address}"
+        );
+        assert_eq!(
+            sidecar.said().contains("can read and write all data"),
+            is_relay
+        );
+    }
 }
 
 /// The first event with rows of a stream.

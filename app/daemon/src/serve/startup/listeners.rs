@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use pitr_cluster::tls::Security;
 use pitr_failure::{Code, Failure};
 use pitr_foundation::cluster::Cluster;
+use pitr_proto::metapb;
 use tonic::service::Routes;
 
 use super::addresses;
@@ -33,13 +34,14 @@ pub(in crate::serve) async fn admin(
     Ok(admin)
 }
 
-/// The log backup service; every other service of the store is relayed to it.
+/// Starts the log backup service. It relays the other services to the store only if the store's `peer_address` names it.
 pub(super) async fn log_backup(
     config: &Config,
     cluster: &Cluster,
-    store_address: &str,
+    store: &metapb::Store,
     routes: Routes,
 ) -> Result<Server, Failure> {
+    let store_address = store.address.as_str();
     let addr = addresses::log_backup(config, store_address).await;
     let advertised = config.advertise_log_backup_addr.clone();
     if [advertised, Some(addr.to_string())].contains(&Some(store_address.to_owned())) {
@@ -51,13 +53,38 @@ pub(super) async fn log_backup(
                 "set `log-backup-addr` to a separate address, and give the store its `peer_address`",
             ));
     }
-    let front = grpc::start(addr, routes, Some(store_address), cluster.pd.security()).await;
-    front.map_err(|error| match error {
+    let is_relay = is_peer_address(config, store);
+    if is_relay && config.security.cert_allowed_cn.is_empty() {
+        tracing::warn!(
+            %addr,
+            "the log backup port forwards calls to the store, so its clients can read and write all data: use TLS, and set \
+             `security.cert-allowed-cn` as in TiKV"
+        );
+    }
+    let relayed = is_relay.then_some(store_address);
+    let started = grpc::start(addr, routes, relayed, cluster.pd.security()).await;
+    let front = started.map_err(|error| match error {
         FrontError::Listen { addr, source } => {
             bind_failure("the log backup service", addr, &source)
         }
         FrontError::Store(error) => Failure::from_error(Code::BadAddress, &error),
-    })
+    })?;
+    tracing::info!(addr = %front.addr(), "the log backup service is up");
+    Ok(front)
+}
+
+/// A relay calls the store with the certificate of the sidecar, and so bypasses the store's allowed names. Stock TiKV never needs one.
+fn is_peer_address(config: &Config, store: &metapb::Store) -> bool {
+    let port_of = |address: &str| address.rsplit_once(':')?.1.parse::<u16>().ok();
+    let own = [
+        config.log_backup_addr.map(|addr| addr.port()),
+        config
+            .advertise_log_backup_addr
+            .as_deref()
+            .and_then(port_of),
+    ];
+    store.peer_address != store.address
+        && port_of(&store.peer_address).is_some_and(|port| own.contains(&Some(port)))
 }
 
 /// Starts the front of the store's status address, if one is configured.

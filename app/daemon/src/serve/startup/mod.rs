@@ -72,7 +72,7 @@ pub(super) async fn connect(
         }
         .into_server(),
     );
-    let log_backup = listeners::log_backup(config, &cluster, &store.address, routes).await?;
+    let log_backup = listeners::log_backup(config, &cluster, &store, routes).await?;
     let me = Member::new(
         addresses::advertised_admin(config, &store.address, admin),
         addresses::advertised_log_backup(config, &store.address, log_backup.addr()),
