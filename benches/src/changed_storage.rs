@@ -19,7 +19,7 @@ pub trait Change: Send + Sync {
     async fn request(&self) {}
 
     /// Sees how many objects a listing has returned.
-    fn listed(&self, _objects: usize) {}
+    async fn listed(&self, _objects: usize) {}
 
     /// Waits as long as the transfer of so many bytes takes.
     async fn transfer(&self, _path: &str, _bytes: usize) {}
@@ -74,14 +74,14 @@ impl<C: Change> Storage for ChangedStorage<C> {
     async fn list(&self, prefix: &str) -> Result<Vec<ObjectInfo>> {
         self.change.request().await;
         let found = self.storage.list(prefix).await?;
-        self.change.listed(found.len());
+        self.change.listed(found.len()).await;
         Ok(found)
     }
 
     async fn list_versions(&self, prefix: &str) -> Result<Vec<ObjectVersion>> {
         self.change.request().await;
         let found = self.storage.list_versions(prefix).await?;
-        self.change.listed(found.len());
+        self.change.listed(found.len()).await;
         Ok(found)
     }
 
@@ -93,7 +93,7 @@ impl<C: Change> Storage for ChangedStorage<C> {
     ) -> Result<Vec<ObjectVersion>> {
         self.change.request().await;
         let found = self.storage.list_after(prefix, after, most).await?;
-        self.change.listed(found.len());
+        self.change.listed(found.len()).await;
         Ok(found)
     }
 

@@ -250,8 +250,11 @@ impl Change for Counted {
         tokio::time::sleep(LATENCY).await;
     }
 
-    fn listed(&self, objects: usize) {
-        self.requests.fetch_add((objects / PAGE) as u64, Relaxed);
+    async fn listed(&self, objects: usize) {
+        // Each further page needs the token of the previous one.
+        for _ in 1..objects.div_ceil(PAGE) {
+            self.request().await;
+        }
     }
 
     async fn transfer(&self, _: &str, bytes: usize) {

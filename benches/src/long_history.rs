@@ -110,6 +110,11 @@ impl History {
         Ok(records)
     }
 
+    /// The rows of a region have the numbers below this one.
+    pub fn keys_per_region(&self) -> u64 {
+        self.keys_per_region
+    }
+
     /// Rows that are written on `day`.
     pub fn rows_written(&self, day: u64) -> u64 {
         let keys = (0..self.keys_per_region).filter(|key| is_written(*key, day));

@@ -20,6 +20,7 @@ mod core;
 mod encryption;
 mod feed;
 mod first_read;
+mod flush_pace;
 mod gaps;
 mod generated_storage;
 mod growth;
@@ -30,6 +31,7 @@ mod log_store;
 mod long_history;
 mod month;
 mod opening;
+mod paged_storage;
 mod parallel;
 mod pause;
 mod planning;
@@ -93,7 +95,7 @@ struct Args {
     /// bench.
     #[arg(long, default_value_t = 10_000, value_parser = positive())]
     regions: usize,
-    /// Metas of the archives of `gaps`, `month`, `planning`, `first-read` and `retained`.
+    /// Metas of the archives of `gaps`, `month`, `planning`, `first-read`, `retained` and `flush-pace`.
     #[arg(long, default_value_t = 100_000, value_parser = value_parser!(u64).range(log_store::STORES..))]
     metas: u64,
     /// Days of the longest log whose opening is measured.
@@ -173,6 +175,9 @@ fn benchmarks() -> Vec<Benchmark> {
         ("planning", |args| planning::run(args.metas)),
         ("first-read", |args| first_read::run(args.metas)),
         ("retained", |args| retained::run(args.metas)),
+        ("flush-pace", |args| {
+            flush_pace::run(args.megabytes as u64, args.metas)
+        }),
         ("parallel", |args| parallel::run(4 * args.megabytes)),
         ("workers", |args| {
             workers::run(4 * args.megabytes, 10.0 * args.seconds)

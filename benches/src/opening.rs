@@ -31,7 +31,7 @@ impl Change for Requests {
         self.reads.fetch_add(1, Relaxed);
     }
 
-    fn listed(&self, objects: usize) {
+    async fn listed(&self, objects: usize) {
         self.listings.fetch_add(1, Relaxed);
         self.names.fetch_add(objects as u64, Relaxed);
     }

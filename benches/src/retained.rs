@@ -288,7 +288,7 @@ impl Change for Arc<Requests> {
         self.reads.fetch_add(1, Relaxed);
     }
 
-    fn listed(&self, objects: usize) {
+    async fn listed(&self, objects: usize) {
         self.listings
             .fetch_add(objects.div_ceil(PAGE).max(1) as u64, Relaxed);
     }

@@ -56,6 +56,7 @@ benchmarks! {
     planning: "planning" => prints(&["planning metas=300 slices=30000 "]),
     first_read: "first-read" => prints(&["first-read chained metas=300 ", "first-read sealed metas=300 "]),
     retained: "retained" => prints(&[["retained chained "; 5], ["retained sealed "; 5]].concat()),
+    flush_pace: "flush-pace" => prints(&["flush-pace every=180 metas=9 ", "flush-pace every=5 metas=324 "]),
     workers: "workers" => prints(&["workers count=1 ", "workers count=8 "]),
     parallel: "parallel" => prints(&[
         "parallel processors=1 ",

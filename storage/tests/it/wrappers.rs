@@ -14,6 +14,7 @@ const INHERITED_DEFAULTS: &[(&str, &[&str])] = &[
     // Backends. Only a directory has leftovers, and only a cloud can list folders or pages without visiting every object.
     ("CloudStorage", &["keys", "remove_leftovers"]),
     ("GeneratedStorage", &["folders", "keys", "remove_leftovers"]),
+    ("PagedStorage", &["folders", "keys", "remove_leftovers"]),
     // A read-only view of a directory; keys are attached to it afterwards.
     (
         "ConfinedDirectory",
