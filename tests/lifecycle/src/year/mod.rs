@@ -56,6 +56,8 @@ struct Run<'a> {
     standby_down_until: Ts,
     deletions_denied_until: Ts,
     losses: Losses,
+    /// The newest snapshots in a row that have revealed a hidden commit. After two, the log is unproven until one confirms it.
+    failed_audits: u32,
     /// The damage that no job has found yet.
     flipped: Option<FlippedBit>,
     serve: Serve,
@@ -132,6 +134,7 @@ impl<'a> Run<'a> {
             standby_down_until: start,
             deletions_denied_until: start,
             losses: Losses::default(),
+            failed_audits: 0,
             flipped: None,
             serve: Serve::start(year, start),
             snapshot_due_after: None,

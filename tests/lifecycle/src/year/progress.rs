@@ -39,7 +39,7 @@ impl Run<'_> {
         }
 
         self.unprotected_since.get_or_insert(self.last_fault);
-        let limit = if self.losses.hidden_keys().next().is_some() {
+        let limit = if self.losses.hidden_keys().next().is_some() || self.failed_audits >= 2 {
             self.year.snapshot_interval() + LONG_STEP + PROTECTION_LIMIT
         } else if self.flipped.is_some() {
             // Its own check has the deadline.

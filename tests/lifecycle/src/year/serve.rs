@@ -228,9 +228,11 @@ impl Run<'_> {
         if let Some(at) = taken.filter(|_| taken != newest) {
             self.report.snapshots += 1;
             self.snapshot_due_after = None;
-            if self.losses.reveal_by_snapshot(at) {
+            let differs = self.losses.reveal_by_snapshot(at);
+            if differs || self.failed_audits >= 2 {
                 self.last_fault = at;
             }
+            self.failed_audits = if differs { self.failed_audits + 1 } else { 0 };
         }
         Ok(())
     }

@@ -63,9 +63,17 @@ impl Run<'_> {
     pub(super) fn check_size(&mut self) -> Result<(), Violation> {
         self.writes.add_new(&self.world.storage, self.now());
 
-        // The job runs once an hour.
-        let start = earlier(self.now(), self.retention() + PROTECTION_LIMIT);
         let snapshots = self.intact_snapshots();
+        // What has expired since the last round waits for the audit of a new snapshot, which reads the one that remains.
+        let awaits_audit =
+            self.year.snapshots_by_need && snapshots.last() > Some(&self.previous_turn);
+        let judged_at = if awaits_audit {
+            self.previous_turn
+        } else {
+            self.now()
+        };
+        // The job runs once an hour.
+        let start = earlier(judged_at, self.retention() + PROTECTION_LIMIT);
         let mut needed = snapshots.iter().copied().rfind(|at| *at <= start);
         if self.year.snapshots_by_need {
             // The two newest remain. The deletion of the third waits for the audit in the next round.
