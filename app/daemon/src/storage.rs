@@ -9,7 +9,6 @@ use pitr_archive::{Archive, Env};
 use pitr_capture::OpenStorage;
 use pitr_encryption::Keys;
 use pitr_failure::Failure;
-use pitr_format::catalog;
 use pitr_format::sha256::Sha256;
 use pitr_foundation::StorageUrl;
 use pitr_foundation::storage::keys_of_task;
@@ -170,9 +169,12 @@ fn open_for_serve(
 }
 
 /// Returns whether the archive of a task is in a versioned bucket of an S3-compatible server. Amazon does not limit versions.
+///
+/// Versioning may have been enabled after the start of the log, so `recent` has to be an object that was written a short time ago.
 pub(crate) async fn may_limit_versions(
     info: &StreamBackupTaskInfo,
     config: &StorageConfig,
+    recent: &str,
 ) -> Result<bool, StorageError> {
     let backend = info.storage.clone().unwrap_or_default();
     let is_compatible = matches!(&backend.backend, Some(Backend::S3(s3)) if !s3.endpoint.is_empty() && !s3.endpoint.contains(".amazonaws.com"));
@@ -180,8 +182,7 @@ pub(crate) async fn may_limit_versions(
         Location::Cloud(place) if is_compatible => {
             let mut clouds = environment_of(config);
             clouds.profile_region = None;
-            // Versioning may have been enabled after the start of the log, so this asks for an object that is overwritten.
-            place.is_versioned(&clouds, catalog::CURRENT).await
+            place.is_versioned(&clouds, recent).await
         }
         _ => Ok(false),
     }

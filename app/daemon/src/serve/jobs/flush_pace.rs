@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use pitr_failure::Failure;
+use pitr_format::catalog::CURRENT;
 use pitr_format::meta_index::position;
 use pitr_format::object_name::META_DIR;
 use pitr_foundation::cluster::flush;
@@ -148,16 +149,17 @@ async fn read_facts(
             .map(|url| retained(url, merged.copy_retention_seconds)),
     );
 
-    let mut meta_bytes = 0;
-    if merged.retention_seconds.is_some() {
+    let (mut meta_bytes, mut may_limit_versions) = (0, false);
+    if merged.retention_seconds.is_some() && !matches!(setting, Setting::Fixed(_)) {
         let after = position(now.earlier(MAX_PAUSE.as_millis() as u64));
         let metas = storage.list_after(META_DIR, &after, SAMPLED_METAS).await?;
         meta_bytes =
             metas.iter().map(|meta| meta.object.size).sum::<u64>() / metas.len().max(1) as u64;
+        // An idle TiKV writes no meta, but each of its rounds is sealed in the catalog.
+        let recent = metas.last().map_or(CURRENT, |meta| &meta.object.path);
+        let config = &host.runner.config.storage;
+        may_limit_versions = storage::may_limit_versions(&host.task.info, config, recent).await?;
     }
-    let is_chosen = merged.retention_seconds.is_some() && !matches!(setting, Setting::Fixed(_));
-    let may_limit_versions = is_chosen
-        && storage::may_limit_versions(&host.task.info, &host.runner.config.storage).await?;
     Ok(Some(Facts {
         setting,
         is_new_archive: catalog.upkeep.snapshots_by_need,
