@@ -13,6 +13,8 @@ from harness.polling import commit
 from harness.txn_client import TxnClient
 from harness.workplace import START_SECONDS, TARGET, Workplace, end, wait_until
 
+DEFAULT_FLUSH_SECONDS = 180
+
 
 class RecoveryPoint(unittest.TestCase):
     def setUp(self) -> None:
@@ -57,6 +59,17 @@ class RecoveryPoint(unittest.TestCase):
         self.assertEqual(len(self.place.tikv_pitr("scan", "-s", self.archive, "--json").splitlines()), 3)
         self.assertLess(count_metas(other), count_metas(self.archive) - before - 1)
         self.assertIn("the stores are asked to flush every 5s", self.place.tikv_pitr("status", "-u", self.cluster.pd, ends=(0, 21)))
+
+    def test_a_new_log_is_protected_before_its_first_regular_flush(self) -> None:
+        commit(self.client, {b"key": b"value"})
+        # Without a retention period, no later flush is requested.
+        self.serve()
+
+        def is_protected() -> bool:
+            return "protected: yes" in self.place.tikv_pitr("status", "-u", self.cluster.pd, ends=(0, 10, 21, 22))
+
+        wait_until("the log is protected", DEFAULT_FLUSH_SECONDS - 10, is_protected)
+        self.assertEqual(len(self.place.tikv_pitr("scan", "-s", self.archive, "--json").splitlines()), 1)
 
     def test_an_archive_of_an_older_version_needs_a_setting(self) -> None:
         self.place.tikv_pitr("log", "start", "-u", self.cluster.pd, "--task-name", "pitr", "-s", self.archive)

@@ -12,7 +12,7 @@ use pitr_format::{EncodedRange, Ts, checkpoint_ts};
 use pitr_observer::{FlushError, FlushedProof, Flusher, FlusherConfig, Generation, ShardCore};
 use pitr_storage::fault::{Call, Fault, FaultPlan, FaultyStorage, Rule, When};
 use pitr_storage::intercept::{Interceptor, Operation, Response};
-use pitr_storage::{ObjectInfo, SharedStorage, StorageError, open_url};
+use pitr_storage::{ObjectVersion, SharedStorage, StorageError, open_url};
 
 use crate::support::{Archive, NO_LIMIT, batch, core, env, region, resolved, row, started};
 
@@ -177,7 +177,7 @@ async fn flush_ts_rise_within_a_run_and_over_restarts_with_an_older_clock() {
     assert_eq!(other.last_flush_ts(), Ts::ZERO);
 }
 
-/// Counts the listings that have no start, which are those that return [`ObjectInfo`]s.
+/// Counts the listings that return all three metas.
 struct FullListings(SharedStorage, AtomicUsize);
 
 #[async_trait]
@@ -192,7 +192,8 @@ impl Interceptor for FullListings {
         send: impl Fn(&'a SharedStorage) -> Response<'a, T> + Send,
     ) -> Result<T, StorageError> {
         let answer = send(&self.0).await?;
-        if <dyn Any>::is::<Vec<ObjectInfo>>(&answer) {
+        let listed = <dyn Any>::downcast_ref::<Vec<ObjectVersion>>(&answer);
+        if listed.is_some_and(|listed| listed.len() == 3) {
             self.1.fetch_add(1, Ordering::SeqCst);
         }
         Ok(answer)

@@ -120,6 +120,7 @@ fn a_verb_whose_reader_has_gone_ends_quietly() {
     let archive = GoldenArchive::with_head("log-basic");
     let mut child = Command::new(env!("CARGO_BIN_EXE_tikv-pitr"))
         .args(["archive", "find", "--contains", "", "-s", &archive.url()])
+        .args(["--until", &archive.end_ts.to_string()])
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
         .spawn()

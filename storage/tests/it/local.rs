@@ -212,3 +212,23 @@ async fn a_task_message_and_a_url_open_the_same_archive() {
     assert_eq!(storage.get("a").await.unwrap(), "x");
     assert_eq!(storage.uri(), url);
 }
+
+#[tokio::test]
+async fn a_page_has_the_first_names_of_all_folders() {
+    let dir = tempfile::tempdir().unwrap();
+    let storage = open(dir.path());
+    // A dot sorts before the slash, and a digit behind it.
+    let names = ["v/a.1", "v/a/1", "v/a/2/x", "v/a0", "v/b/1", "v/b/2", "v/c"];
+    for name in names.iter().rev() {
+        storage.put(name, "x".into()).await.unwrap();
+    }
+
+    for (skipped, after) in [""].iter().chain(&names).enumerate() {
+        for most in 1..=names.len() {
+            let page = storage.list_after("v/", after, most).await.unwrap();
+            let listed = page.iter().map(|it| it.object.path.as_str());
+            let expected = names.into_iter().skip(skipped).take(most);
+            assert!(listed.eq(expected), "{most} after {after}: {page:?}");
+        }
+    }
+}
