@@ -158,7 +158,13 @@ async fn read_facts(
         // An idle TiKV writes no meta, but each of its rounds is sealed in the catalog.
         let recent = metas.last().map_or(CURRENT, |meta| &meta.object.path);
         let config = &host.runner.config.storage;
-        may_limit_versions = storage::may_limit_versions(&host.task.info, config, recent).await?;
+        // An error must not leave the log without a pace, and the slower one is safe in any bucket.
+        may_limit_versions = storage::may_limit_versions(&host.task.info, config, recent)
+            .await
+            .unwrap_or_else(|error| {
+                tracing::warn!(task = host.task.name, %error, "cannot check whether the bucket is versioned; assuming that it is");
+                true
+            });
     }
     Ok(Some(Facts {
         setting,
