@@ -62,6 +62,10 @@ class Mount:
     def end(self):
         if self.path.is_mount():
             self.place.run(JUICEFS, "umount", "--force", self.path)
+            # A mount namespace that another test created meanwhile has a copy of the mount, which keeps the client and its session
+            # alive. Removing the mount point detaches it in all namespaces.
+            self.path.rmdir()
+            self.path.mkdir()
 
 
 def digests(folder):
