@@ -39,8 +39,16 @@ pub async fn request(cluster: &Cluster, task: Option<&str>) -> bool {
 
 /// Repeats a [`request`] a few times. It never returns: drop it when the archive has reached the time that is needed.
 pub async fn repeat<F: Future<Output = bool>>(request: impl Fn() -> F) -> Infallible {
+    repeat_after(PAUSES_SECONDS, request).await
+}
+
+/// Like [`repeat`], with one request after each of these pauses.
+pub async fn repeat_after<F: Future<Output = bool>>(
+    pauses_seconds: impl IntoIterator<Item = u64>,
+    request: impl Fn() -> F,
+) -> Infallible {
     let mut has_warned = false;
-    for seconds in PAUSES_SECONDS {
+    for seconds in pauses_seconds {
         sleep(Duration::from_secs(seconds)).await;
         if !request().await && !std::mem::replace(&mut has_warned, true) {
             tracing::warn!(

@@ -1,11 +1,13 @@
 //! The part of a planned switch that asks the source.
 
+use std::iter;
 use std::time::Duration;
 
 use futures::TryStreamExt;
 use pitr_cluster::kv::complement;
 use pitr_failure::{Code, Failure, advice, command};
 use pitr_format::Ts;
+use pitr_foundation::cluster::flush;
 use pitr_foundation::time;
 use pitr_timeline::Timeline;
 use tokio::time::{sleep, timeout};
@@ -19,7 +21,7 @@ use crate::{Source, Standby, clients};
 /// The proof holds without it, but a client that is still running is more likely to be noticed.
 const MIN_IDLE: Duration = Duration::from_secs(5);
 const POLL: Duration = Duration::from_millis(500);
-const FLUSH_PAUSE: Duration = Duration::from_secs(2);
+const FLUSH_PAUSE_SECONDS: u64 = 2;
 
 pub(super) fn lossy(reason: &str) -> Failure {
     refusal(
@@ -193,18 +195,14 @@ async fn wait_until_archived(
         Ok(())
     };
     // The clients are stopped, so every second counts. Stores whose flushes fail are not asked.
-    let flushing = async {
-        loop {
-            origin.flush().await;
-            sleep(FLUSH_PAUSE).await;
-        }
-    };
+    let pauses = iter::once(0).chain(iter::repeat(FLUSH_PAUSE_SECONDS));
+    let flushing = flush::repeat_after(pauses, || origin.flush());
     let waiting = async {
         tokio::select! {
             biased;
             archived = archived => archived,
             stopped = wait_for_stopped_log(origin, state) => Err(stopped),
-            never = flushing => never,
+            never = flushing => match never {},
         }
     };
     timeout(limit, waiting).await.unwrap_or_else(|_| {
