@@ -80,12 +80,17 @@ pub async fn keep_ahead(
     let checked = Box::pin(checking).await;
 
     // The wait can take minutes, in which a user may give the name to another time.
-    let current = Archive::open(archive.storage().clone(), archive.env().clone()).await;
-    if let Ok(current) = current
-        && let Ok(pins) = list(&current).await
-        && !pins
-            .iter()
-            .any(|pin| pin.name == name && pin.at.tso == hold.at.tso)
+    let listing = async {
+        list(&Archive::open(archive.storage().clone(), archive.env().clone()).await?).await
+    };
+    let pins = listing.await.map_err(|failure| {
+        failure.effect(format!(
+            "the pin {name} was written and may remain, but it may not protect its time"
+        ))
+    })?;
+    if !pins
+        .iter()
+        .any(|pin| pin.name == name && pin.at.tso == hold.at.tso)
     {
         let what = format!("the pin {name} was released while this command waited");
         return Err(Failure::new(Code::ObjectNotFound, what)

@@ -44,6 +44,7 @@ pub struct Present {
     /// The cluster that writes the archive, and the name of its task.
     source: Option<(Cluster, String)>,
     end_reason: Option<&'static str>,
+    is_by_local_clock: bool,
 }
 
 /// Returns whether a search up to `until` may need changes that the archive lacks. `latest` means whatever the archive has.
@@ -64,6 +65,7 @@ impl Present {
             archive: archive.clone(),
             source: None,
             end_reason: why_ended(archive).or(is_ahead.then_some(wrong_clock)),
+            is_by_local_clock: true,
         }
     }
 
@@ -96,7 +98,13 @@ impl Present {
             archive: archive.clone(),
             source: task.map(|task| (cluster.clone(), task.name.clone())),
             end_reason,
+            is_by_local_clock: false,
         })
+    }
+
+    /// Returns whether [`Present::at`] depends on the clock of this machine, which may be behind that of the cluster.
+    pub fn is_by_local_clock(&self) -> bool {
+        self.is_by_local_clock
     }
 
     /// Returns where and why the archive ends, if waiting is of no use.
@@ -231,6 +239,9 @@ fn behind(archive: &Archive, reason: &str) -> Failure {
 mod tests {
     use std::cell::Cell;
 
+    use pitr_storage::fault::{self, Call, Fault, FaultPlan, FaultyStorage, Rule};
+    use pitr_storage::{SharedStorage, StorageErrorKind};
+
     use super::*;
     use crate::{catalog, fixture, holds};
 
@@ -322,6 +333,33 @@ mod tests {
                 [earlier]
             );
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_wait_removes_no_pin_that_it_cannot_read() {
+        let end = time::local_now();
+        let plain = ending_at(end).await;
+        let faulty = FaultyStorage::new(plain.storage().clone(), FaultPlan::none());
+        let storage: SharedStorage = faulty.clone();
+        let archive = catalog::open(&storage).await.unwrap();
+        let (present, earlier) = (Present::of_archive(&archive), end.earlier(HOUR_MS));
+        let current = async || catalog::open(plain.storage()).await.unwrap();
+        let wait = async |at| {
+            holds::release(&current().await, "accident").await?;
+            holds::keep_log(&current().await, "accident", earlier).await?;
+            let denied = Fault::Error(fault::When::Before, StorageErrorKind::PermissionDenied);
+            faulty.set_plan(FaultPlan::none().with(Rule::always(Call::List, denied)));
+            present.wait(at, LIMIT).await.map(drop)
+        };
+
+        let kept = holds::keep_ahead(&archive, "accident", present.at, wait).await;
+
+        assert!(kept.is_err());
+        let pins = holds::list(&current().await).await.unwrap();
+        assert_eq!(
+            Vec::from_iter(pins.iter().map(|pin| pin.at.ts())),
+            [earlier]
+        );
     }
 
     #[tokio::test(start_paused = true)]

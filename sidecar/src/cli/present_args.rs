@@ -37,7 +37,14 @@ pub(super) struct PresentArgs {
     #[command(flatten)]
     limit: WaitArgs,
     #[arg(skip)]
-    awaited: OnceLock<Ts>,
+    awaited: OnceLock<Awaited>,
+}
+
+/// The time that a successful wait was for. The archive may end minutes later.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Awaited {
+    pub at: Ts,
+    pub is_by_local_clock: bool,
 }
 
 impl PresentArgs {
@@ -87,14 +94,17 @@ impl PresentArgs {
             }
             waited => {
                 waited?;
-                self.awaited.get_or_init(|| at);
+                self.awaited.get_or_init(|| Awaited {
+                    at,
+                    is_by_local_clock: present.is_by_local_clock(),
+                });
             }
         }
         Ok(present.ended().is_none())
     }
 
-    /// Returns the time that a successful wait was for. The archive may end minutes later.
-    pub fn awaited(&self) -> Option<Ts> {
+    /// Returns `None` unless a wait has succeeded.
+    pub fn awaited(&self) -> Option<Awaited> {
         self.awaited.get().copied()
     }
 
