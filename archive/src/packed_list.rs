@@ -8,8 +8,8 @@ use pitr_storage::{StorageError, StorageErrorKind};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-/// Items that are compressed together.
-const PAGE_ITEMS: usize = 2048;
+/// Items that are compressed together. With a power of two, the columns of a page would compete for the same cache lines.
+const PAGE_ITEMS: usize = 2000;
 
 /// Items in the order in which they were added. The methods fail only if zstd does.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -41,9 +41,7 @@ impl<T: Clone + Default + Serialize + DeserializeOwned> PackedList<T> {
     pub(crate) fn push(&mut self, item: T) -> Result<(), StorageError> {
         self.last_page.push(item);
         if self.last_page.len() == PAGE_ITEMS {
-            let text = serde_json::to_vec(&self.last_page).map_err(failed)?;
-            let page = compress(&text).map_err(failed)?;
-            self.packed.push_back((page, text.len() as u64));
+            self.packed.push_back(pack(&self.last_page)?);
             self.last_page.clear();
         }
         Ok(())
@@ -99,8 +97,42 @@ impl<T: Clone + Default + Serialize + DeserializeOwned> PackedList<T> {
     }
 }
 
+/// Stores the first byte of every item, then the second, and so on. Names differ only in some digits of their timestamps, so this form
+/// takes less than half as much.
+fn pack<T: Serialize>(items: &[T]) -> Result<(Vec<u8>, u64), StorageError> {
+    let lines: Result<Vec<_>, _> = items.iter().map(serde_json::to_vec).collect();
+    let lines = lines.map_err(failed)?;
+    let width = lines.iter().map(Vec::len).max().unwrap_or_default();
+    let columns = to_columns(&lines, width);
+    Ok((compress(&columns).map_err(failed)?, columns.len() as u64))
+}
+
+fn to_columns(lines: &[Vec<u8>], width: usize) -> Vec<u8> {
+    let mut columns = vec![b' '; width * PAGE_ITEMS];
+    for (row, line) in lines.iter().enumerate() {
+        for (column, byte) in line.iter().enumerate() {
+            columns[column * PAGE_ITEMS + row] = *byte;
+        }
+    }
+    columns
+}
+
+fn to_lines(columns: &[u8]) -> Vec<u8> {
+    let (mut lines, width) = (vec![0; columns.len()], columns.len() / PAGE_ITEMS);
+    for (column, bytes) in columns.chunks(PAGE_ITEMS).enumerate() {
+        for (row, byte) in bytes.iter().enumerate() {
+            lines[row * width + column] = *byte;
+        }
+    }
+    lines
+}
+
 fn unpack<T: DeserializeOwned>((page, length): &(Vec<u8>, u64)) -> Result<Vec<T>, StorageError> {
-    serde_json::from_slice(&decompress(page, *length).map_err(failed)?).map_err(failed)
+    let lines = to_lines(&decompress(page, *length).map_err(failed)?);
+    let items = lines
+        .chunks(lines.len() / PAGE_ITEMS)
+        .map(serde_json::from_slice);
+    items.collect::<Result<_, _>>().map_err(failed)
 }
 
 fn failed(error: impl std::error::Error) -> StorageError {
@@ -116,6 +148,22 @@ fn failed(error: impl std::error::Error) -> StorageError {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn names_take_little_more_than_their_varying_digits() {
+        let name = |number: u64| {
+            let time = |field: u64| {
+                let random = pitr_format::seal::checksum(&(4 * number + field).to_le_bytes());
+                ((1_790_000_000_000 + 1_667 * number + random % 256) << 18) + (random >> 59)
+            };
+            let (store, [flush, begin, min, max]) = (number % 3 + 1, [0, 1, 2, 3].map(time));
+            format!("{META_DIR}{flush:016X}{store:016X}-d{begin:016X}l{min:016X}u{max:016X}.meta")
+        };
+        let names = Vec::from_iter((0..PAGE_ITEMS as u64).map(name));
+        let page = pack(&names).unwrap();
+        assert!(page.0.len() < 20 * PAGE_ITEMS, "{}", page.0.len());
+        assert_eq!(unpack::<String>(&page).unwrap(), names);
+    }
 
     #[test]
     fn it_behaves_like_a_vector_across_page_boundaries() {

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use async_trait::async_trait;
 use bytes::Bytes;
 use pitr_archive::{catalog, meta_index};
+use pitr_format::catalog::seal_sums::SealSum;
 use pitr_format::chain::{ChainLink, ChainNote, CoveredRange, EarlierMetas};
 use pitr_format::meta::{build_group, build_metadata, encode_metadata};
 use pitr_format::object_name::{META_DIR, META_INDEX_DIR, MetaName};
@@ -105,14 +106,16 @@ pub async fn write_seals(
         until,
         ..Seals::default()
     };
+    let mut sums = Vec::new();
     for metas in metas.chunks(METAS_PER_SEAL_PART) {
         let (part, bytes) = SealPart::encode(until, metas)?;
         storage.put(&part.path(), bytes.into()).await?;
+        sums.extend(SealSum::of(metas).map(|sum| (part.digest.clone(), sum)));
         seals.parts.push(part);
     }
     let clock = Env::default().clock;
     catalog::update(storage.as_ref(), clock.as_ref(), |catalog| {
-        catalog.seals = seals.clone()
+        catalog.put_seals(seals.clone(), &sums);
     })
     .await?;
     Ok(())

@@ -22,7 +22,6 @@ use pitr_format::{EncodedKey, EncodedRange, Ts};
 use pitr_proto::backup::{DataFileInfo, FileType};
 use pitr_storage::{ObjectInfo, SharedStorage, open_url};
 
-use crate::Result;
 use crate::capture::runtime;
 use crate::changed_storage::{Change, ChangedStorage};
 use crate::check::expect_count;
@@ -30,6 +29,7 @@ use crate::first_read::{self, PAGE};
 use crate::gaps::{resident, write_head};
 use crate::generated_storage::GeneratedStorage;
 use crate::log_store::STORES;
+use crate::{Result, core};
 
 const BEGIN_MS: u64 = 1_700_000_000_000;
 const INTERVAL_MS: u64 = 5_000;
@@ -42,10 +42,11 @@ const ROUNDS_PER_PASS: u64 = 12;
 
 /// Prints seconds, memory and requests for each kind of work.
 pub fn run(metas: u64) -> Result<()> {
+    core::keep_to(usize::MAX)?;
     pitr_allocator::return_memory_soon();
     let rounds = (metas / STORES).max(2 * ROUNDS_PER_PASS);
     runtime()?.block_on(async {
-        for is_sealed in [false, true] {
+        for is_sealed in [true, false] {
             let (log, dir) = (
                 Log::generate(rounds, is_sealed).await?,
                 tempfile::tempdir()?,
@@ -135,13 +136,16 @@ impl Log {
         })
         .await?;
 
-        // Without a snapshot, so the whole log has to prove that the key was never written.
-        self.measure("get", async {
-            let slow = first_read::delayed(self.source.clone());
-            let (_, slices) = first_read::get(slow, b"absent", end).await?;
-            expect_count("slices in the plan", slices, 0)
-        })
-        .await
+        // The log has to prove that the key was never written. With default settings, at most half of it follows the last snapshot.
+        for (name, at) in [("get-half", time(self.rounds / 2)), ("get-whole", end)] {
+            self.measure(name, async {
+                let slow = first_read::delayed(self.source.clone());
+                let (_, slices) = first_read::get(slow, b"absent", at).await?;
+                expect_count("slices in the plan", slices, 0)
+            })
+            .await?;
+        }
+        Ok(())
     }
 
     /// The passes of a copy that has all objects already.

@@ -55,7 +55,7 @@ benchmarks! {
     opening_does_not_read_or_list_the_days_before_the_snapshot: "opening" => check_opening,
     planning: "planning" => prints(&["planning metas=300 slices=30000 "]),
     first_read: "first-read" => prints(&["first-read chained metas=300 ", "first-read sealed metas=300 "]),
-    retained: "retained" => prints(&[["retained chained "; 5], ["retained sealed "; 5]].concat()),
+    retained: "retained" => prints(&[["retained sealed "; 6], ["retained chained "; 6]].concat()),
     flush_pace: "flush-pace" => prints(&["flush-pace every=180 metas=9 ", "flush-pace every=5 metas=324 "]),
     workers: "workers" => prints(&["workers count=1 ", "workers count=8 "]),
     parallel: "parallel" => prints(&[

@@ -13,6 +13,8 @@
 
 mod findings;
 mod heads;
+#[doc(hidden)]
+pub mod seal_sums;
 mod unknown;
 #[doc(hidden)]
 pub mod upkeep;
@@ -120,6 +122,9 @@ pub struct Catalog {
     #[doc(hidden)]
     #[serde(default, skip_serializing_if = "upkeep::Upkeep::is_empty")]
     pub upkeep: upkeep::Upkeep,
+    /// By the digest of the part.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    seal_sums: BTreeMap<String, seal_sums::SealSum>,
     #[serde(skip)]
     lacks_additions: bool,
     #[serde(skip)]

@@ -7,6 +7,8 @@
 //! tikv-pitr/seals/{created:X16}-{digest}:  "tikv-pitr seal 1\n"  length (u64)  zstd([SealedMeta, …] as JSON)  SHA-256
 //! ```
 
+use std::borrow::Cow;
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
@@ -113,6 +115,25 @@ pub struct SealedMeta {
     /// When it was listed.
     #[serde(with = "TsNumber")]
     pub listed: Ts,
+}
+
+/// The fields of a [`SealedMeta`] with which a reader compares the meta.
+#[derive(Debug, Deserialize)]
+#[non_exhaustive]
+pub struct SealedContent<'a> {
+    /// See [`SealedMeta::name`].
+    #[serde(borrow)]
+    pub name: Cow<'a, str>,
+    /// See [`SealedMeta::size`].
+    pub size: u64,
+    /// See [`SealedMeta::checksum`].
+    pub checksum: u64,
+    /// See [`SealedMeta::min_ts`].
+    #[serde(with = "TsNumber")]
+    pub min_ts: Ts,
+    /// See [`SealedMeta::max_ts`].
+    #[serde(with = "TsNumber")]
+    pub max_ts: Ts,
 }
 
 /// An object with sealed metas.
@@ -345,13 +366,25 @@ impl SealPart {
 
     /// Reads its content; `None` if these are other bytes.
     pub fn decode(&self, bytes: &[u8]) -> Option<Vec<SealedMeta>> {
-        let content = sealed::open(HEADER, bytes).ok()?;
-        let (length, frame) = content.split_first_chunk()?;
-        let length = u64::from_le_bytes(*length);
-        if catalog::digest(bytes) != self.digest || length > MAX_PART_LEN {
+        serde_json::from_slice(&self.text(bytes)?).ok()
+    }
+
+    /// Returns whether these are its bytes, and `holds` is true for all its metas. That is much faster than [`SealPart::decode`].
+    pub fn all(&self, bytes: &[u8], holds: impl FnMut(&SealedContent<'_>) -> bool) -> bool {
+        let text = self.text(bytes).and_then(|it| String::from_utf8(it).ok());
+        let metas: Option<Vec<SealedContent<'_>>> = text
+            .as_deref()
+            .and_then(|text| serde_json::from_str(text).ok());
+        metas.is_some_and(|metas| metas.iter().all(holds))
+    }
+
+    fn text(&self, bytes: &[u8]) -> Option<Vec<u8>> {
+        if catalog::digest(bytes) != self.digest {
             return None;
         }
-        serde_json::from_slice(&decompress(frame, length).ok()?).ok()
+        let (length, frame) = sealed::open_verified(HEADER, bytes)?.split_first_chunk()?;
+        let length = Some(u64::from_le_bytes(*length)).filter(|it| *it <= MAX_PART_LEN)?;
+        decompress(frame, length).ok()
     }
 
     /// Its path.
@@ -418,6 +451,10 @@ mod tests {
         assert_eq!(part.decode(&bytes), Some(vec![meta]));
         let (_, other) = SealPart::encode(Ts::new(7), &[]).unwrap();
         assert_eq!(part.decode(&other), None);
+
+        assert!(part.all(&bytes, |meta| meta.name == "1.meta" && meta.checksum == 3));
+        assert!(!part.all(&bytes, |meta| meta.max_ts < Ts::new(5)));
+        assert!(!part.all(&other, |_| true));
         assert_eq!(part.decode(&bytes[1..]), None);
     }
 

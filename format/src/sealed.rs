@@ -32,3 +32,8 @@ pub(crate) fn open<'a>(head: &[u8], bytes: &'a [u8]) -> Result<&'a [u8], SealErr
     }
     text.strip_prefix(head).ok_or(SealError::Unknown)
 }
+
+/// Like [`open`], for an object whose digest the caller has verified.
+pub(crate) fn open_verified<'a>(head: &[u8], bytes: &'a [u8]) -> Option<&'a [u8]> {
+    bytes.split_last_chunk::<SUM>()?.0.strip_prefix(head)
+}

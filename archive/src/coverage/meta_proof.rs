@@ -10,7 +10,7 @@ use pitr_storage::{ObjectInfo, ObjectVersion, StorageError};
 use super::bounds::{begin_of, ranges_of};
 use super::chains::{Chains, SeenMeta};
 use super::map::CoverageMap;
-use super::outline::{Logs, Outline};
+use super::outline::{NeededLogs, Outline};
 use super::scope::ProofScope;
 use super::seal_check::SealCheck;
 use crate::compacted::CompactedLog;
@@ -33,7 +33,7 @@ pub(crate) struct MetaProof {
     map: CoverageMap,
     pub metas: u64,
     /// The log objects with records of the window.
-    logs: Logs,
+    logs: NeededLogs,
 }
 
 impl MetaProof {
@@ -54,12 +54,15 @@ impl MetaProof {
             chains: Chains::new(from, Vec::new()),
             map: CoverageMap::new(ranges_of(info), from),
             metas: 0,
-            logs: Logs::default(),
+            logs: NeededLogs::default(),
         })
     }
 
-    /// Requires only these ranges to be covered, if there are any.
+    /// Requires only these ranges to be covered, if there are any, and reads as few seals as possible.
     pub fn for_keys(mut self, ranges: &[EncodedRange]) -> Self {
+        if let Some(seals) = &mut self.seals {
+            seals.use_sums(self.start, self.until);
+        }
         if !ranges.is_empty() {
             self.map = CoverageMap::new(Some(ranges.to_vec()), self.first);
         }
@@ -82,14 +85,14 @@ impl MetaProof {
             seals.add(&outline);
         }
         self.metas += 1;
-        self.logs.add_needed(&outline, self.start, self.until);
+        self.logs.add(&outline, self.start, self.until);
         self.add_to_chain(&seen)
     }
 
     /// Adds a meta of a key section to the comparison with the seals.
     pub fn add_sealed(&mut self, meta: &ObjectInfo, checksum: u64) {
         if let Some(seals) = &mut self.seals {
-            seals.add_fingerprint(&meta.path, (meta.size, checksum));
+            seals.add_content(&meta.path, (meta.size, checksum));
         }
     }
 

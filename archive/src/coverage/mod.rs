@@ -40,7 +40,7 @@ use self::late_commits::LateCommits;
 use self::map::CoverageMap;
 pub use self::map::Stretch;
 pub(crate) use self::meta_proof::MetaProof;
-use self::outline::{KeptOutlines, Logs, MAX_KEPT, Outline};
+use self::outline::{KeptOutlines, Logs, Outline, max_cached};
 pub use self::past_log::{PastLog, ingested};
 pub use self::proof::{Completeness, Coverage, Proof};
 pub use self::scope::ProofScope;
@@ -180,7 +180,7 @@ async fn look(
         .unzip();
     let lost_tables = damage_times.clone();
     let (mut outlines, mut read) = (Vec::new(), 0);
-    let mut room = MAX_KEPT;
+    let mut room = max_cached(archive.env());
     let mut count = 0;
     let mut late = LateCommits::new(from);
     let mut sealed = SealCheck::new(archive);
@@ -392,7 +392,10 @@ async fn load(archive: &Archive, file: Option<&Path>) -> KeptOutlines {
     let Some(file) = file.map(PathBuf::from) else {
         return KeptOutlines::default();
     };
-    let loaded = archive.env().unblock(move || KeptOutlines::load(&file));
+    let max_bytes = max_cached(archive.env());
+    let loaded = archive
+        .env()
+        .unblock(move || KeptOutlines::load(&file, max_bytes));
     loaded.await.unwrap_or_default()
 }
 

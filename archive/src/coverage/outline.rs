@@ -16,16 +16,19 @@ use pitr_storage::{ObjectVersion, SharedStorage, Storage, StorageError};
 use prost::Message;
 
 use super::chains::SeenMeta;
-use super::name_map::NameMap;
+use super::name_map::{NameList, NameMap};
 use crate::compacted::CompactedLog;
 use crate::damage::Damage;
+use crate::env::Env;
 use crate::fetch::{ATTEMPTS, get};
 use crate::meta_index::reader::FoundMeta;
 use crate::open::MetaNames;
 
-/// Bytes of all outlines that are kept, twice as many as 100,000 metas of ordinary stores take. An archive with more is
-/// read anew each time.
-pub(super) const MAX_KEPT: u64 = 64 << 20;
+/// Returns the limit for the bytes of all cached outlines. An archive with more is read anew each time. 50,000 metas of ordinary stores take
+/// 16 MiB, and three times as much once they are loaded.
+pub(super) fn max_cached(env: &Env) -> u64 {
+    (env.budget.limit() / 4).clamp(16 << 20, 64 << 20)
+}
 
 /// One `.meta`, outlined.
 #[derive(Clone, PartialEq, Message)]
@@ -69,8 +72,16 @@ struct Kept {
 }
 
 /// Sizes of log objects, by the checksums of their names: whole names would take hundreds of megabytes.
+pub(super) struct Logs(NameMap<u32>);
+
+/// The log objects that a reader needs, in the same form.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Logs(NameMap<u64>);
+pub(super) struct NeededLogs(NameList<u32>);
+
+/// A log object that is cut beyond 4 GiB is found when it is read.
+fn short_size(size: u64) -> u32 {
+    u32::try_from(size).unwrap_or(u32::MAX)
+}
 
 pub(super) fn checksum(bytes: &[u8]) -> u64 {
     let mut digest = crc64fast::Digest::new();
@@ -98,39 +109,42 @@ impl Logs {
         after: &str,
         (begin, end): (Ts, Ts),
     ) -> Result<Logs, StorageError> {
-        let mut sizes = NameMap::default();
+        let mut sizes = NameList::default();
         for prefix in log_prefixes(begin, end) {
             let mut names = MetaNames::of_logs(storage, &prefix, after);
             while let Some(log) = names.next().await? {
-                sizes.insert(checksum(log.object.path.as_bytes()), log.object.size);
+                let name = checksum(log.object.path.as_bytes());
+                sizes.push(name, short_size(log.object.size));
             }
         }
-        Ok(Logs(sizes))
+        Ok(Logs(sizes.into_map()))
     }
 
+    /// Whether all of `needed` are among these, and none is shorter here.
+    pub fn has_all(&self, needed: &NeededLogs) -> bool {
+        needed.0.iter().all(|(name, size)| self.has(name, size))
+    }
+
+    fn has(&self, name: u64, size: u32) -> bool {
+        self.0.get(name).is_some_and(|found| found >= size)
+    }
+}
+
+impl NeededLogs {
     /// Adds those of a meta that have records after `after` and up to `until`.
-    pub fn add_needed(&mut self, meta: &Outline, after: Ts, until: Ts) {
+    pub fn add(&mut self, meta: &Outline, after: Ts, until: Ts) {
         let needed = meta
             .logs
             .iter()
             .filter(|log| after.get() < log.max_ts && log.min_ts <= until.get());
         for log in needed {
-            let name = checksum(log.path.as_bytes());
             self.0
-                .insert(name, log.size.max(self.0.get(name).unwrap_or(0)));
+                .push(checksum(log.path.as_bytes()), short_size(log.size));
         }
     }
 
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
-    }
-
-    /// Whether all of `others` are among these, and none is shorter here.
-    pub fn has_all(&self, others: &Logs) -> bool {
-        others
-            .0
-            .iter()
-            .all(|(name, size)| self.0.get(name).is_some_and(|found| found >= size))
     }
 }
 
@@ -186,7 +200,7 @@ impl Outline {
     }
 
     /// Size and checksum of the meta.
-    pub fn fingerprint(&self) -> (u64, u64) {
+    pub fn size_and_checksum(&self) -> (u64, u64) {
         (self.size, self.checksum.unwrap_or_default())
     }
 
@@ -211,9 +225,9 @@ impl Outline {
         !self.logs.is_empty()
     }
 
-    /// What it takes of [`MAX_KEPT`].
+    /// What it takes of [`max_cached`].
     pub fn kept_size(&self) -> u64 {
-        self.encoded_len() as u64
+        prost::encoding::message::encoded_len(1, self) as u64
     }
 
     /// What the meta says.
@@ -242,10 +256,9 @@ impl Outline {
 
     /// Log objects that it refers to and that are not there as a whole, with the time of their records.
     pub fn missing_logs(&self, logs: &Logs) -> impl Iterator<Item = (&str, (Ts, Ts))> {
-        let missing = self.logs.iter().filter(move |log| {
-            let there = logs.0.get(checksum(log.path.as_bytes()));
-            there.is_none_or(|size| size < log.size)
-        });
+        let is_missing =
+            |log: &&Log| !logs.has(checksum(log.path.as_bytes()), short_size(log.size));
+        let missing = self.logs.iter().filter(is_missing);
         missing.map(|log| {
             let times = (Ts::new(log.min_ts).prev(), Ts::new(log.max_ts));
             (log.path.as_str(), times)
@@ -259,9 +272,9 @@ pub(super) struct KeptOutlines(BTreeMap<String, Outline>);
 
 impl KeptOutlines {
     /// Reads the file of an earlier run; nothing if there is none, or if it is damaged.
-    pub fn load(file: &Path) -> KeptOutlines {
+    pub fn load(file: &Path, max_bytes: u64) -> KeptOutlines {
         let size = fs::metadata(file).map_or(0, |found| found.len());
-        let bytes = match size <= MAX_KEPT {
+        let bytes = match size.saturating_sub(8) <= max_bytes {
             true => fs::read(file).unwrap_or_default(),
             false => Vec::new(),
         };
@@ -279,13 +292,9 @@ impl KeptOutlines {
         (is_same && kept.checksum.is_some() && kept.size == listed.object.size).then_some(kept)
     }
 
-    /// Keeps `metas` for the next run, unless they are too many to be read at once.
+    /// Caches `metas` for the next run.
     pub fn save(file: &Path, metas: Vec<Outline>) -> io::Result<()> {
-        let kept = Kept { metas };
-        if kept.encoded_len() as u64 > MAX_KEPT {
-            return Ok(());
-        }
-        let mut bytes = kept.encode_to_vec();
+        let mut bytes = Kept { metas }.encode_to_vec();
         bytes.extend(checksum(&bytes).to_le_bytes());
         if let Some(folder) = file.parent() {
             fs::create_dir_all(folder)?;

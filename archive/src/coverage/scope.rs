@@ -4,8 +4,8 @@ use pitr_format::{EncodedRange, Ts};
 use pitr_storage::{ObjectInfo, StorageError};
 
 use super::bounds::begin_of;
-use super::name_map::NameMap;
-use super::outline::{Logs, checksum};
+use super::name_map::{NameList, NameMap};
+use super::outline::{Logs, NeededLogs, checksum};
 use super::past_log::PastLog;
 use super::proof::{Coverage, Proof};
 use super::uncaptured::Uncaptured;
@@ -31,7 +31,7 @@ enum Planned {
     Proven {
         after: Ts,
         metas: u64,
-        logs: Logs,
+        logs: NeededLogs,
         uncaptured: Uncaptured,
         /// The ranges that matter; empty for all.
         keys: Vec<EncodedRange>,
@@ -52,14 +52,14 @@ impl ProofScope {
 
     /// No change at all: for a restore to the moment of a snapshot.
     pub fn of_snapshot(at: Ts) -> Self {
-        ProofScope::of_proven(at, at, 0, Logs::default(), Uncaptured::default())
+        ProofScope::of_proven(at, at, 0, NeededLogs::default(), Uncaptured::default())
     }
 
     pub(super) fn of_proven(
         after: Ts,
         until: Ts,
         metas: u64,
-        logs: Logs,
+        logs: NeededLogs,
         uncaptured: Uncaptured,
     ) -> Self {
         ProofScope {
@@ -78,19 +78,19 @@ impl ProofScope {
     /// For a plan that was made of these metas. Others must not count: the restore will not read them, even if the index has a copy
     /// of them, or if a second listing shows them.
     pub(crate) fn of_listed(until: Ts, metas: &Metas) -> Result<Self, StorageError> {
-        let mut names = NameMap::default();
-        metas.for_each_listed(|meta| names.insert(checksum(meta.path.as_bytes()), ()))?;
+        let mut names = NameList::default();
+        metas.for_each_listed(|meta| names.push(checksum(meta.path.as_bytes()), ()))?;
         Ok(ProofScope {
             until,
             has_no_notes: false,
-            planned: Planned::Listed(names),
+            planned: Planned::Listed(names.into_map()),
         })
     }
 
     /// Narrows the scope of a proven plan to some ranges, whose reader checks the log files itself.
     pub(crate) fn for_keys(mut self, ranges: &[EncodedRange]) -> Self {
         if let Planned::Proven { logs, keys, .. } = &mut self.planned {
-            (*logs, *keys) = (Logs::default(), ranges.to_vec());
+            (*logs, *keys) = (NeededLogs::default(), ranges.to_vec());
         }
         self
     }

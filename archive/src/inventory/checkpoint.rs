@@ -4,7 +4,7 @@ use pitr_format::Ts;
 use pitr_format::object_name::{BACKUP_LOCK, Generation, MetaName};
 
 use crate::coverage::{self, ProofScope};
-use crate::open::names::flushed_since;
+use crate::open::names::visit_flushed_since;
 use crate::open::{Archive, ArchiveError, ArchiveInfo};
 use crate::verdict::{Cause, Facts, Gap};
 
@@ -37,19 +37,30 @@ async fn unsupported_times(archive: &Archive) -> Result<Option<(Ts, Ts)>, Archiv
     let mut reached = claimed.max(catalog.seals.until).max(info.log_min());
     // An embedder writes no lock, and may have its own time scale.
     if reached >= recent
-        || !flushed_since(archive.storage(), recent).await?.is_empty()
+        || last_flush(archive, recent).await?.is_some()
         || archive.storage().head(BACKUP_LOCK).await?.is_none()
     {
         return Ok(None);
     }
-    let flushes = flushed_since(archive.storage(), reached).await?;
-    if let Some(Ok(last)) = flushes.last().map(|path| MetaName::parse(path)) {
+    if let Some(last) = last_flush(archive, reached).await? {
         reached = reached.max(last.date().unwrap_or(end));
         if last.generation < Generation::G2 && reached >= end.earlier(MAX_NAME_LAG_MS) {
             return Ok(None);
         }
     }
     Ok((reached < recent && info.migrations.is_empty()).then_some((reached, end)))
+}
+
+/// Returns the meta with the latest date, among those that were flushed since a time.
+async fn last_flush(archive: &Archive, since: Ts) -> Result<Option<MetaName>, ArchiveError> {
+    let mut last = None::<MetaName>;
+    let visit = |name: MetaName| {
+        if last.as_ref().is_none_or(|last| last.date() <= name.date()) {
+            last = Some(name);
+        }
+    };
+    visit_flushed_since(archive.storage(), since, visit).await?;
+    Ok(last)
 }
 
 /// Returns a time that the log has reached although no checkpoint covers it. This takes no request if the checkpoint is in order.
@@ -123,12 +134,11 @@ pub async fn with_proven_end(archive: &Archive) -> Result<Archive, ArchiveError>
 
 /// Returns the time of the newest flush, if any flush has records after `end`.
 async fn newest_flush(archive: &Archive, end: Ts) -> Result<Option<Ts>, ArchiveError> {
-    let paths = flushed_since(archive.storage(), end).await?;
-    let names = paths.iter().filter_map(|path| MetaName::parse(path).ok());
-    if !names.clone().any(|name| name.may_have_records_after(end)) {
-        return Ok(None);
-    }
-    Ok(names
-        .map(|name| name.flush_ts.max(name.max_ts).max(end.next()))
-        .max())
+    let (mut newest, mut has_records) = (end.next(), false);
+    let visit = |name: MetaName| {
+        newest = newest.max(name.flush_ts).max(name.max_ts);
+        has_records |= name.may_have_records_after(end);
+    };
+    visit_flushed_since(archive.storage(), end, visit).await?;
+    Ok(has_records.then_some(newest))
 }

@@ -43,29 +43,53 @@ pub async fn flushed_since(
     Ok(paths)
 }
 
+/// Visits the names that [`flushed_since`] returns, in any order, and some of them twice.
+pub(crate) async fn visit_flushed_since(
+    storage: &SharedStorage,
+    since: Ts,
+    mut visit: impl FnMut(MetaName),
+) -> Result<(), StorageError> {
+    let dated = visit_dated_since(storage, since, |_, name| visit(name));
+    let (undated, ()) = tokio::try_join!(undated_metas(storage, since), dated)?;
+    let paths = undated.iter().map(|listed| &listed.object.path);
+    paths
+        .filter_map(|path| MetaName::parse(path).ok())
+        .for_each(visit);
+    Ok(())
+}
+
 /// The wanted paths among those that begin with this time or a later one.
 pub(crate) async fn dated_since(
     storage: &SharedStorage,
     since: Ts,
     mut is_wanted: impl FnMut(&MetaName) -> bool,
 ) -> Result<Vec<String>, StorageError> {
+    let mut paths = Vec::new();
+    let add = |path, name| paths.extend(is_wanted(&name).then_some(path));
+    visit_dated_since(storage, since, add).await?;
+    Ok(paths)
+}
+
+async fn visit_dated_since(
+    storage: &SharedStorage,
+    since: Ts,
+    mut visit: impl FnMut(String, MetaName),
+) -> Result<(), StorageError> {
     // Names begin with the ts in hex, which has a leading zero; those of TiKV 8.5.2 and older with the decimal one, which has none.
     let decimal = format!("{META_DIR}1");
     let first_decimal = decimal.clone().max(format!("{META_DIR}{since}"));
     let mut names = Names::between(storage, position(since).min(first_decimal.clone()), None);
-    let mut paths = Vec::new();
     while let Some(listed) = names.next().await? {
         let path = listed.object.path;
         if path >= decimal && names.after < first_decimal {
             names.after.clone_from(&first_decimal);
         }
-        if MetaName::parse(&path)
-            .is_ok_and(|name| name.date().is_none_or(|date| date >= since) && is_wanted(&name))
-        {
-            paths.push(path);
+        let name = MetaName::parse(&path).ok();
+        if let Some(name) = name.filter(|name| name.date().is_none_or(|date| date >= since)) {
+            visit(path, name);
         }
     }
-    Ok(paths)
+    Ok(())
 }
 
 /// Sorts the paths of metas by their dates, and removes duplicates.

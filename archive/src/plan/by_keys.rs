@@ -9,7 +9,7 @@ use std::pin::pin;
 use bytes::Bytes;
 use futures::StreamExt;
 use pitr_format::chain::CoveredRange;
-use pitr_format::meta_index::key_section::{Directory, List};
+use pitr_format::meta_index::key_section::{Block, Directory, List, Row};
 use pitr_format::{EncodedRange, Ts};
 use pitr_proto::backup::FileType;
 use pitr_storage::ObjectInfo;
@@ -25,6 +25,8 @@ use crate::meta_index::reader::{Metas, SECTIONS_AT_ONCE};
 use crate::open::Archive;
 use crate::slices::Slice;
 use crate::sorted::parts::Candidates;
+
+const DECODED_AT_ONCE: usize = 2;
 
 /// When a plan is made from the key sections of the index.
 #[derive(Clone, Copy, Debug)]
@@ -121,8 +123,13 @@ impl Pass<'_> {
         let sealed_since = self.proof.is_sealed().then_some(first);
         let needs_metas = self.proof.is_sealed() || self.sorted.first_flush().is_some();
         let mut sections = index.sections(first, needs_metas).await.ok()?;
-        for Section { directory, .. } in &mut sections {
+        for Section {
+            name, directory, ..
+        } in &mut sections
+        {
             let is_in_time = directory.min_ts <= Some(self.planner.window.restored.get());
+            let needs_metas =
+                (self.proof.is_sealed() && is_in_time) || self.sorted.reaches(name.from);
             directory.blocks.retain(|block| match block.list() {
                 List::Metas => needs_metas,
                 List::Coverage => block.overlaps(&self.ranges),
@@ -180,22 +187,40 @@ impl Pass<'_> {
                 memory,
             )
         });
-        let mut fetched = pin!(fetched.buffered(SECTIONS_AT_ONCE).boxed());
-        while let Some((number, frames, _memory)) = fetched.next().await {
-            self.add_section(&sections[number].directory, &frames.ok()?)?;
+        // Each section lists tens of thousands of metas, so the next ones are decoded meanwhile.
+        let decoded =
+            fetched
+                .buffered(SECTIONS_AT_ONCE)
+                .map(|(number, frames, memory)| async move {
+                    let frames = frames.ok()?;
+                    let blocks = sections[number].directory.blocks.iter().cloned();
+                    let blocks: Vec<_> = blocks.zip(frames.clone()).collect();
+                    let metas = archive.env().unblock(move || listed_metas(&blocks));
+                    Some((number, frames, metas.await.ok()??, memory))
+                });
+        let mut decoded = pin!(decoded.buffered(DECODED_AT_ONCE).boxed());
+        while let Some(section) = decoded.next().await {
+            let (number, frames, metas, _memory) = section?;
+            self.add_section(&sections[number].directory, &frames, metas)?;
             self.proof.metas += u64::from(sections[number].name.metas);
         }
         Some(())
     }
 
-    fn add_section(&mut self, directory: &Directory, frames: &[Bytes]) -> Option<()> {
+    fn add_section(
+        &mut self,
+        directory: &Directory,
+        frames: &[Bytes],
+        metas: Vec<(ObjectInfo, u64)>,
+    ) -> Option<()> {
         let (mut covered, mut is_sorted) = (vec![Vec::new(); directory.runs.len()], Vec::new());
-        for (block, frame) in directory.blocks.iter().zip(frames) {
-            let rows = block.rows(frame).inspect_err(
-                |error| tracing::info!(directory.object, %error, "the key index is not used"),
-            );
-            for row in rows
-                .ok()?
+        for (meta, checksum) in metas {
+            self.proof.add_sealed(&meta, checksum);
+            is_sorted.push(self.sorted.add(&meta));
+        }
+        let blocks = directory.blocks.iter().zip(frames);
+        for (block, frame) in blocks.filter(|(block, _)| block.list() != List::Metas) {
+            for row in rows_of(block, frame)?
                 .into_iter()
                 .filter(|row| row.overlaps(&self.ranges))
             {
@@ -205,14 +230,7 @@ impl Pass<'_> {
                         from: Ts::new(row.first_number),
                         to: Ts::new(row.second_number),
                     }),
-                    List::Metas => {
-                        let meta = ObjectInfo {
-                            path: String::from_utf8(row.value.into()).ok()?,
-                            size: row.first_number,
-                        };
-                        self.proof.add_sealed(&meta, row.second_number);
-                        is_sorted.push(self.sorted.add(&meta));
-                    }
+                    List::Metas => {}
                     List::Slices if is_sorted.get(row.owner as usize) == Some(&true) => {}
                     List::Slices => {
                         let mut slice = Slice::decode(&row.value)?;
@@ -233,4 +251,26 @@ impl Pass<'_> {
                 .all(|(run, covered)| self.proof.add_run(run, covered)))
         .then_some(())
     }
+}
+
+/// Returns the metas that these blocks list, each with its checksum.
+fn listed_metas(blocks: &[(Block, Bytes)]) -> Option<Vec<(ObjectInfo, u64)>> {
+    let mut metas = Vec::new();
+    for (block, frame) in blocks.iter().filter(|(it, _)| it.list() == List::Metas) {
+        for row in rows_of(block, frame)? {
+            let meta = ObjectInfo {
+                path: String::from_utf8(row.value.to_vec()).ok()?,
+                size: row.first_number,
+            };
+            metas.push((meta, row.second_number));
+        }
+    }
+    Some(metas)
+}
+
+fn rows_of(block: &Block, frame: &[u8]) -> Option<Vec<Row>> {
+    block
+        .rows(frame)
+        .inspect_err(|error| tracing::info!(%error, "the key index is not used"))
+        .ok()
 }

@@ -113,12 +113,13 @@ impl Sealer {
                 return Ok(None);
             }
             let has_new_part = next.recent.len() >= self.recent_metas;
+            let mut sums = Vec::new();
             if has_new_part {
-                parts::store_recent(&storage, clock.as_ref(), &mut next, round.now).await?;
+                sums = parts::store_recent(&storage, clock.as_ref(), &mut next, round.now).await?;
             }
             let stored = catalog::update(storage.as_ref(), clock.as_ref(), |catalog| {
                 if catalog.seals == before && catalog.findings() == current.findings() {
-                    catalog.seals = next.clone();
+                    catalog.put_seals(next.clone(), &sums);
                 }
             })
             .await?;

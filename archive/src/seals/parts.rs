@@ -2,8 +2,10 @@
 
 use std::collections::{BTreeMap, HashSet};
 
+use bytes::Bytes;
 use pitr_env::Clock;
 use pitr_format::Ts;
+use pitr_format::catalog::seal_sums::SealSum;
 use pitr_format::object_name::META_DIR;
 use pitr_format::seal::{self, SEALS_DIR, SealPart, SealedMeta, Seals};
 use pitr_storage::{SharedStorage, StorageError};
@@ -25,9 +27,19 @@ pub(crate) async fn read(
     clock: &dyn Clock,
     part: &SealPart,
 ) -> Result<Option<Vec<SealedMeta>>, StorageError> {
+    let bytes = fetch(storage, clock, part).await?;
+    Ok(bytes.and_then(|bytes| part.decode(&bytes)))
+}
+
+/// The object of a part; `None` if it is missing.
+pub(crate) async fn fetch(
+    storage: &SharedStorage,
+    clock: &dyn Clock,
+    part: &SealPart,
+) -> Result<Option<Bytes>, StorageError> {
     match get(storage.as_ref(), clock, &part.path(), ATTEMPTS).await {
         Err(error) if error.is_not_found() || error.is_archived() => Ok(None),
-        read => Ok(part.decode(&read?)),
+        read => read.map(Some),
     }
 }
 
@@ -59,13 +71,13 @@ impl PartCache {
     }
 }
 
-/// Moves the recent metas into a part, together with the last parts if these are as small.
-pub(super) async fn store_recent(
+/// Moves the recent metas into a part, together with the last parts if these are as small. Returns the sums of the new parts.
+pub(crate) async fn store_recent(
     storage: &SharedStorage,
     clock: &dyn Clock,
     seals: &mut Seals,
     now: Ts,
-) -> Result<(), ArchiveError> {
+) -> Result<Vec<(String, SealSum)>, ArchiveError> {
     let mut metas = std::mem::take(&mut seals.recent);
     'merging: while let Some(first) = first_to_merge(&seals.parts, metas.len()) {
         let mut merged = Vec::new();
@@ -80,13 +92,15 @@ pub(super) async fn store_recent(
         metas = merged;
         seals.parts.truncate(first);
     }
+    let mut sums = Vec::new();
     for metas in metas.chunks(MAX_METAS) {
         let (part, bytes) =
             SealPart::encode(now, metas).map_err(|error| Damage::new(SEALS_DIR, error))?;
         storage.put(&part.path(), bytes.into()).await?;
+        sums.extend(SealSum::of(metas).map(|sum| (part.digest.clone(), sum)));
         seals.parts.push(part);
     }
-    Ok(())
+    Ok(sums)
 }
 
 /// Where the parts begin that are merged with so many `new` metas.

@@ -197,6 +197,9 @@ impl Candidates {
 
     /// Adds a meta that there is; whether a part may have its records.
     pub fn add(&mut self, meta: &ObjectInfo) -> bool {
+        if self.parts.is_empty() {
+            return false;
+        }
         let mut is_known = false;
         for part in self.places.find(&meta.path) {
             self.found[part].add(&meta.path, meta.size);
@@ -251,6 +254,14 @@ impl Candidates {
         let parts = self.parts.iter().zip(&self.contents);
         let known = parts.filter(|(_, content)| matches!(content, Content::Known(..)));
         known.map(|((name, _), _)| name.after).min()
+    }
+
+    /// Whether a part that may be used has this flush, or a later one.
+    pub(crate) fn reaches(&self, flush_ts: Ts) -> bool {
+        let mut parts = self.parts.iter().zip(&self.contents);
+        parts.any(|((name, _), content)| {
+            flush_ts <= name.until && matches!(content, Content::Known(..))
+        })
     }
 
     /// The slices of each part that fits the metas which were added.
