@@ -75,10 +75,10 @@ impl<T: Clone + Default + Serialize + DeserializeOwned> PackedList<T> {
         Ok(converted)
     }
 
-    /// A stable sort. It unpacks all items at once, unless they are in order already.
+    /// A stable merge sort, which unpacks only a few pages at a time.
     pub(crate) fn sort_by_key<K: Ord>(
         &mut self,
-        key: impl Fn(&T) -> K,
+        key: impl Fn(&T) -> K + Copy,
     ) -> Result<(), StorageError> {
         let (mut previous, mut is_sorted) = (None, true);
         self.for_each(|item| {
@@ -90,10 +90,44 @@ impl<T: Clone + Default + Serialize + DeserializeOwned> PackedList<T> {
             return Ok(());
         }
 
-        let mut items = Vec::with_capacity(self.len());
-        std::mem::take(self).for_each(|item| items.push(item))?;
-        items.sort_by_cached_key(key);
-        items.into_iter().try_for_each(|item| self.push(item))
+        let mut second = std::mem::take(self);
+        if second.len() <= PAGE_ITEMS {
+            let mut items = second.pop_page()?;
+            items.sort_by_cached_key(key);
+            return items.into_iter().try_for_each(|item| self.push(item));
+        }
+        let half = second.packed.len().div_ceil(2);
+        let mut first = PackedList {
+            packed: second.packed.drain(..half).collect(),
+            last_page: Vec::new(),
+        };
+        first.sort_by_key(key)?;
+        second.sort_by_key(key)?;
+        self.push_merged([first, second], key)
+    }
+
+    /// Appends the items of two sorted lists in order. Of equal ones, those of the first list come first.
+    fn push_merged<K: Ord>(
+        &mut self,
+        mut lists: [Self; 2],
+        key: impl Fn(&T) -> K,
+    ) -> Result<(), StorageError> {
+        let mut pages = [VecDeque::new(), VecDeque::new()];
+        loop {
+            for (list, page) in lists.iter_mut().zip(&mut pages) {
+                if page.is_empty() {
+                    page.extend(list.pop_page()?.into_iter().map(|item| (key(&item), item)));
+                }
+            }
+            let lowest = pages
+                .iter_mut()
+                .filter(|page| !page.is_empty())
+                .min_by(|first, second| first[0].0.cmp(&second[0].0));
+            match lowest.and_then(VecDeque::pop_front) {
+                Some((_, item)) => self.push(item)?,
+                None => return Ok(()),
+            }
+        }
     }
 }
 
@@ -176,6 +210,9 @@ mod tests {
             // Each page is in order by itself.
             list.sort_by_key(|item| item % PAGE_ITEMS).unwrap();
             expected.sort_by_key(|item| item % PAGE_ITEMS);
+            let scattered = |item: &usize| item * 7919 % 1009;
+            list.sort_by_key(scattered).unwrap();
+            expected.sort_by_key(scattered);
             let filtered = list.filter_map(|item| (item % 7 != 1).then_some(item));
             expected.retain(|item| item % 7 != 1);
 
