@@ -5,6 +5,7 @@ import subprocess
 import tempfile
 import unittest
 import urllib.parse
+from concurrent.futures import ThreadPoolExecutor
 
 from harness.manual_clock import ManualClockCluster
 from harness.parts import Cluster, Dav, Sidecar, Volume
@@ -135,6 +136,15 @@ class Present(unittest.TestCase):
 
         committed = insert(range(9))
         self.assertRegex(self.run_command("tables", "history", table, *self.pd).stdout, f"^{committed} .* 9 inserted")
+
+        undo = "tables", "undo", table, "--since", committed - 1, "--to", self.place.path("undo.sql")
+        self.assertNotIn("the clock of this machine", self.run_command(*undo, *self.pd).stderr)
+        # Without PD, the command cannot request a flush itself.
+        with ThreadPoolExecutor() as pool:
+            undoing = pool.submit(self.run_command, *undo)
+            while not undoing.done():
+                self.flush()
+        self.assertIn("the clock of this machine", undoing.result().stderr)
 
         insert(range(9, 12))
         commit(self.client, {catalog_key(b"DB:%d" % DATABASE_ID, b"Table:%d" % TABLE): None})

@@ -7,8 +7,8 @@
 //! | has [ended](Present::ended) | fails | pins the end, and warns | warns |
 //!
 //! With the source cluster, PD supplies the time and the stores are asked to flush. Without it, the local clock and the archive must
-//! suffice. The checkpoint in the archive has to cover the time, and so has that in PD if it is known.
-//! Restores and other readers never wait.
+//! suffice, and a wait fails if the archive shows that this clock is slow. The checkpoint in the archive has to cover the time, and so has
+//! that in PD if it is known. Restores and other readers never wait.
 
 use std::convert::Infallible;
 use std::future::pending;
@@ -57,14 +57,11 @@ pub fn is_needed(archive: &Archive, until: &When) -> bool {
 impl Present {
     /// The present by the local clock.
     pub fn of_archive(archive: &Archive) -> Self {
-        let at = Ts::compose(time::local_now().physical_ms() + CLOCK_MARGIN_MS, 0);
-        let is_ahead = end_of(archive) >= at;
-        let wrong_clock = "the clock of this machine is behind that of the cluster; add `-u`";
         Present {
-            at,
+            at: local_present(),
             archive: archive.clone(),
             source: None,
-            end_reason: why_ended(archive).or(is_ahead.then_some(wrong_clock)),
+            end_reason: why_ended(archive),
             is_by_local_clock: true,
         }
     }
@@ -129,6 +126,10 @@ impl Present {
         let (began, mut archive) = (Instant::now(), self.archive.clone());
         let mut last_running = began;
         loop {
+            if self.is_by_local_clock && at >= self.at && end_of(&archive) > local_present() {
+                let reason = "the clock of this machine is behind that of the cluster; add `-u`";
+                return Err(behind(&archive, reason));
+            }
             if covers(&archive, at)
                 && let Some(own) = self.source_checkpoint().await.filter(|own| *own >= at)
             {
@@ -200,6 +201,10 @@ impl Present {
         })
         .await
     }
+}
+
+fn local_present() -> Ts {
+    Ts::compose(time::local_now().physical_ms() + CLOCK_MARGIN_MS, 0)
 }
 
 fn covers(archive: &Archive, at: Ts) -> bool {
@@ -278,6 +283,22 @@ mod tests {
             assert!(what.contains(reason), "{what}");
             assert!(what.contains(&end.to_string()), "{what}");
             assert_eq!(began.elapsed(), Duration::ZERO);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_slow_clock_fails_the_wait_although_the_log_runs() {
+        let now = time::local_now();
+        let ahead = Ts::compose(now.physical_ms() + HOUR_MS, 0);
+        for first in [now, ahead] {
+            let archive = ending_at(first).await;
+            let present = Present::of_archive(&archive);
+            fixture::set_checkpoint(archive.storage(), ahead).await;
+
+            assert!(present.ended().is_none());
+            let what = present.wait(present.at, LIMIT).await.unwrap_err().what;
+            assert!(what.contains("clock"), "{what}");
+            assert!(present.wait(now, LIMIT).await.is_ok());
         }
     }
 
