@@ -44,7 +44,7 @@ pub enum Setting {
 pub struct RetainedLog {
     /// See [`meta_budget`].
     pub budget: u64,
-    /// How much log it retains; `None` if nothing is deleted.
+    /// How much log its settings retain; `None` if nothing is deleted.
     pub seconds: Option<u64>,
 }
 
@@ -74,6 +74,8 @@ pub struct Facts {
     pub may_limit_versions: bool,
     /// The archive and its copy.
     pub logs: Vec<RetainedLog>,
+    /// The age of the oldest log. Pins or a failing job may retain more than the settings do.
+    pub age_seconds: u64,
 }
 
 /// Why flushes are not more frequent.
@@ -86,6 +88,8 @@ pub enum FlushLimit {
     Setting,
     /// The number of retained metas.
     ObjectBudget,
+    /// Much more log is retained than the settings ask for, and it has used up the budget of metas.
+    OldLog,
     /// The size of the metas.
     MetaSize,
     /// The versions of an object that an S3-compatible server may allow.
@@ -175,6 +179,12 @@ fn within_budget(facts: &Facts) -> (u64, FlushLimit) {
         let Some(seconds) = log.seconds else {
             return (DEFAULT_FLUSH_SECONDS, FlushLimit::NoRetention);
         };
+        // A longer interval removes none of the metas that were written already, so it bounds their number only for a while.
+        let budget_seconds = seconds.max(log.budget * MIN_SECONDS / facts.stores.max(1));
+        if facts.age_seconds > budget_seconds.saturating_add(budget_seconds / 2) {
+            return (DEFAULT_FLUSH_SECONDS, FlushLimit::OldLog);
+        }
+        let seconds = seconds.max(facts.age_seconds);
         limits.push((
             facts.stores.saturating_mul(seconds).div_ceil(log.budget),
             FlushLimit::ObjectBudget,
@@ -198,6 +208,9 @@ impl fmt::Display for FlushPace {
             FlushLimit::Minimum | FlushLimit::Unknown => "",
             FlushLimit::Setting => ", as set by `log-backup.max-flush-interval`",
             FlushLimit::ObjectBudget => ", to limit the number of retained objects",
+            FlushLimit::OldLog => {
+                ", because pins or a failing job retain much more log than `--retention`"
+            }
             FlushLimit::MetaSize => ", to limit the metadata of many regions",
             FlushLimit::ObjectVersions => ", to limit the versions of objects in this bucket",
             FlushLimit::NoRetention => {
@@ -240,6 +253,7 @@ mod tests {
             meta_bytes: 500,
             may_limit_versions: false,
             logs: vec![log("s3://b/p", Some(14))],
+            age_seconds: 0,
         }
     }
 
@@ -269,6 +283,26 @@ mod tests {
                 (expected, expected < 180),
                 "{uri}, {stores} stores"
             );
+        }
+    }
+
+    #[test]
+    fn a_forgotten_pin_ends_the_requests() {
+        const DAY: u64 = 24 * 3600;
+        for (uri, stores) in [("s3://b/p", 3), ("s3://b/p", 100), ("/p", 1), ("/p", 3)] {
+            let on_day = |day: u64| {
+                chosen(&Facts {
+                    stores,
+                    logs: vec![log(uri, Some(14))],
+                    age_seconds: day * DAY,
+                    ..defaults()
+                })
+            };
+            let requested = (0..365).map(on_day).filter(|(_, requested, _)| *requested);
+            let metas: u64 = requested.map(|(seconds, ..)| stores * DAY / seconds).sum();
+            assert!(metas < meta_budget(uri) * 3 / 2, "{uri}: {metas}");
+            assert!(on_day(16).1, "an audit may delay retention");
+            assert_eq!(on_day(365), (180, false, FlushLimit::OldLog));
         }
     }
 

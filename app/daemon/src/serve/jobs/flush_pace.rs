@@ -129,8 +129,7 @@ async fn read_facts(
         };
     }
 
-    // Pins, a schedule of snapshots or a failing job may retain more than the settings suggest.
-    let age = catalog.start.as_ref().map_or(0, |start| {
+    let age_seconds = catalog.start.as_ref().map_or(0, |start| {
         time::lag(now, start.start_ts.max(catalog.truncated_to)).as_secs()
     });
     let cadence = routine.cadence(&catalog);
@@ -139,7 +138,7 @@ async fn read_facts(
         .unwrap_or(cadence.snapshot_seconds);
     let retained = |uri: &str, period: Option<u64>| RetainedLog {
         budget: meta_budget(uri),
-        seconds: period.map(|period| period.saturating_add(snapshot_seconds).max(age)),
+        seconds: period.map(|period| period.saturating_add(snapshot_seconds)),
     };
     let mut logs = vec![retained(&storage.uri(), merged.retention_seconds)];
     logs.extend(
@@ -174,5 +173,6 @@ async fn read_facts(
         meta_bytes,
         may_limit_versions,
         logs,
+        age_seconds,
     }))
 }
