@@ -4,11 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use futures::{StreamExt, TryStreamExt};
 use pitr_archive::compacted::CompactedLog;
+use pitr_archive::inventory::checkpoint::lost_end;
 use pitr_archive::open::meta_paths;
 use pitr_archive::{Archive, Damage, coverage};
 use pitr_failure::Failure;
 use pitr_format::Ts;
 use pitr_format::object_name::{MetaName, copy_checkpoint_path};
+use pitr_foundation::time;
 use pitr_storage::SharedStorage;
 
 use super::{Repair, with_state_in_copy};
@@ -90,6 +92,13 @@ pub(super) async fn repair(
         && (archive.info.log_max.is_none()
             || checkpoint::implausible_end(&repair.copy).await?.is_none())
     {
+        if let Some(reached) = lost_end(archive).await?.filter(|at| *at > checkpoint) {
+            tracing::warn!(
+                "the log had reached about {}, but the repair ends it at {}, the checkpoint of the copy",
+                time::line(reached),
+                time::line(checkpoint)
+            );
+        }
         if repair.write != Write::Never {
             checkpoint::publish(transfer, checkpoint).await?;
         }
