@@ -1,8 +1,10 @@
 """Commands about the present wait for it. The log has the default flush interval, so a change is archived only on request."""
 
 import json
+import shutil
 import subprocess
 import tempfile
+import time
 import unittest
 import urllib.parse
 from concurrent.futures import ThreadPoolExecutor
@@ -81,6 +83,34 @@ class Present(unittest.TestCase):
         for name, flags in ("with-pd", self.pd), ("without-pd", ()):
             warning = self.run_command("keep", name, *flags).stderr
             self.assertIn(f"the archive ends at {self.pins()[name]}", warning)
+
+    def test_a_restart_of_serve_does_not_end_the_log(self) -> None:
+        self.start(Cluster(self.place, "source"))
+        self.flush()
+        self.sidecar.stop()
+        commit(self.client, {b"key": b"value"})
+        began = time.monotonic()
+        with ThreadPoolExecutor() as pool:
+            keeping = pool.submit(self.run_command, "keep", "restart")
+            self.sidecar.start()
+            while not keeping.done():
+                self.flush()
+        # On a stalled machine, the restart may take longer than the command waits for it.
+        if "is not running" in keeping.result().stderr:
+            self.assertGreater(time.monotonic() - began, 15)
+        else:
+            self.assertEqual(self.count_keys("restart"), 1)
+            self.assertIn("the clock of this machine", keeping.result().stderr)
+
+    def test_a_repair_reports_that_the_copy_ends_earlier(self) -> None:
+        self.start(Cluster(self.place, "source"))
+        self.flush()
+        self.run_command("archive", "copy", "--to", self.place.path("copy"))
+        commit(self.client, {b"key": b"value"})
+        self.flush()
+        self.sidecar.stop()
+        shutil.rmtree(self.place.path("archive/v1/global_checkpoint"))
+        self.assertIn("the log had reached", self.run_command("archive", "repair", "--from", self.place.path("copy")).stderr)
 
     def test_a_checkpoint_that_the_cluster_has_not_reached_does_not_count(self) -> None:
         self.start(Cluster(self.place, "source"))

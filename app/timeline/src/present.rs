@@ -35,6 +35,7 @@ const HANDOVER_TIMEOUT: Duration = Duration::from_secs(15);
 const PD_TIMEOUT: Duration = Duration::from_secs(2);
 const MIN_POLL: Duration = Duration::from_millis(200);
 const MAX_POLL: Duration = Duration::from_secs(2);
+const NOT_RUNNING: &str = "its log or `serve` is not running";
 
 /// The time of a call, and the log that has yet to reach it.
 pub struct Present {
@@ -99,9 +100,25 @@ impl Present {
         })
     }
 
-    /// Returns whether [`Present::at`] depends on the clock of this machine, which may be behind that of the cluster.
-    pub fn is_by_local_clock(&self) -> bool {
-        self.is_by_local_clock
+    /// Returns whether a wait for `at` relies on the clock of this machine, which may be behind that of the cluster.
+    pub fn depends_on_local_clock(&self, at: Ts) -> bool {
+        self.is_by_local_clock && at >= self.at
+    }
+
+    /// Gives a `serve` that has just stopped the time to start again, before its log counts as [ended](Present::ended).
+    pub async fn allow_restart(&mut self) -> Result<(), Failure> {
+        let began = Instant::now();
+        while self.is_by_local_clock
+            && self.end_reason == Some(NOT_RUNNING)
+            && !is_old(&self.archive)
+            && began.elapsed() < HANDOVER_TIMEOUT
+        {
+            sleep(MAX_POLL / 2).await;
+            let archive = &self.archive;
+            self.archive = Archive::open(archive.storage().clone(), archive.env().clone()).await?;
+            self.end_reason = why_ended(&self.archive);
+        }
+        Ok(())
     }
 
     /// Returns where and why the archive ends, if waiting is of no use.
@@ -126,7 +143,7 @@ impl Present {
         let (began, mut archive) = (Instant::now(), self.archive.clone());
         let mut last_running = began;
         loop {
-            if self.is_by_local_clock && at >= self.at && end_of(&archive) > local_present() {
+            if self.depends_on_local_clock(at) && end_of(&archive) > local_present() {
                 let reason = "the clock of this machine is behind that of the cluster; add `-u`";
                 return Err(behind(&archive, reason));
             }
@@ -216,8 +233,11 @@ fn end_of(archive: &Archive) -> Ts {
 }
 
 fn why_ended(archive: &Archive) -> Option<&'static str> {
-    let is_old = time::lag(time::local_now(), end_of(archive)) > MAX_RUNNING_LAG;
-    why_unwritten(archive).or(is_old.then_some("its log has ended, or is far behind"))
+    why_unwritten(archive).or(is_old(archive).then_some("its log has ended, or is far behind"))
+}
+
+fn is_old(archive: &Archive) -> bool {
+    time::lag(time::local_now(), end_of(archive)) > MAX_RUNNING_LAG
 }
 
 /// The archive of BR has no claim, so only its age shows that it has ended.
@@ -230,8 +250,7 @@ fn why_unwritten(archive: &Archive) -> Option<&'static str> {
     }
     let claim = archive.claim()?;
     let holder = serde_json::from_str::<ProcessName>(&claim.holder);
-    (claim.released || holder.is_ok_and(|holder| holder.is_dead()))
-        .then_some("its log or `serve` is not running")
+    (claim.released || holder.is_ok_and(|holder| holder.is_dead())).then_some(NOT_RUNNING)
 }
 
 fn behind(archive: &Archive, reason: &str) -> Failure {

@@ -26,7 +26,7 @@ use super::{Outcome, output, progress};
 
 const EXAMPLES: &str = "\
 Examples:
-  tikv-pitr keep before-upgrade -s s3://BUCKET/prod
+  tikv-pitr keep before-upgrade -u PD:2379 -s s3://BUCKET/prod
   tikv-pitr keep audit --at -3d -s s3://BUCKET/prod
   tikv-pitr keep closing --only --expires 2040-01-01 -s s3://BUCKET/prod
   tikv-pitr keep -s s3://BUCKET/prod
@@ -211,7 +211,8 @@ async fn keep_state(args: &Args, name: &str) -> Outcome {
 /// Returns the time to retain, and the present if the archive has yet to reach that time.
 async fn time_of(timeline: &Timeline, args: &Args) -> Result<(Ts, Option<Present>), Failure> {
     if args.at.is_none() && timeline.info().backup_meta.is_some() {
-        let present = args.present.now(timeline.archive()).await;
+        let mut present = args.present.now(timeline.archive()).await;
+        Box::pin(present.allow_restart()).await?;
         let Some(ended) = present.ended() else {
             return Ok((present.at, Some(present)));
         };

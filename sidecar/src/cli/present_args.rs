@@ -37,14 +37,7 @@ pub(super) struct PresentArgs {
     #[command(flatten)]
     limit: WaitArgs,
     #[arg(skip)]
-    awaited: OnceLock<Awaited>,
-}
-
-/// The time that a successful wait was for. The archive may end minutes later.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Awaited {
-    pub at: Ts,
-    pub is_by_local_clock: bool,
+    awaited: OnceLock<Ts>,
 }
 
 impl PresentArgs {
@@ -64,6 +57,18 @@ impl PresentArgs {
 
     /// See [`Present::wait`].
     pub async fn wait(&self, present: &Present, at: Ts) -> Result<(), Failure> {
+        Box::pin(self.announce_and_wait(present, at)).await?;
+        // The archive cannot reveal a clock that is slow by less than its lag.
+        if present.depends_on_local_clock(at) {
+            output::say(&format!(
+                "note: the present is {}, by the clock of this machine. If that may be slow, add `-u PD:2379`",
+                time::show(at).to_second()
+            ));
+        }
+        Ok(())
+    }
+
+    async fn announce_and_wait(&self, present: &Present, at: Ts) -> Result<(), Failure> {
         let mut waiting = pin!(present.wait(at, self.limit.max_wait));
         if let Ok(reached) = timeout(QUIET_WAIT, &mut waiting).await {
             return reached.map(drop);
@@ -94,17 +99,14 @@ impl PresentArgs {
             }
             waited => {
                 waited?;
-                self.awaited.get_or_init(|| Awaited {
-                    at,
-                    is_by_local_clock: present.is_by_local_clock(),
-                });
+                self.awaited.get_or_init(|| at);
             }
         }
         Ok(present.ended().is_none())
     }
 
-    /// Returns `None` unless a wait has succeeded.
-    pub fn awaited(&self) -> Option<Awaited> {
+    /// Returns the time that a successful wait was for. The archive may end minutes later.
+    pub fn awaited(&self) -> Option<Ts> {
         self.awaited.get().copied()
     }
 

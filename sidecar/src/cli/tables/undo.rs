@@ -14,11 +14,11 @@ use serde::Serialize;
 
 use super::args::{catalog, one_line, warn};
 use super::history::Columns;
+use crate::cli::Outcome;
 use crate::cli::args::OutputArgs;
 use crate::cli::output::Lines;
 use crate::cli::past_args::PastArgs;
 use crate::cli::present_args::PresentArgs;
-use crate::cli::{Outcome, output};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -119,17 +119,7 @@ pub async fn run(args: Args) -> Outcome {
     let catalog = catalog(past, &args.present, Since::At(Point::Tso(since)), end).await?;
     let latest = Some(catalog.period()[1]);
     // What was committed during the wait, such as a manual repair, is not part of the accident.
-    let awaited = args.present.awaited();
-    if let Some(awaited) = awaited.filter(|it| it.is_by_local_clock)
-        && until.is_none()
-        && args.transaction.is_none()
-    {
-        output::say(&format!(
-            "note: the period ends at {}, by the clock of this machine. If that may be behind the cluster's, add `-u` or `--until`",
-            time::show(awaited.at)
-        ));
-    }
-    let called = awaited.map_or(Point::Latest, |it| Point::Tso(it.at));
+    let called = args.present.awaited().map_or(Point::Latest, Point::Tso);
     let until = until.unwrap_or(called).resolve(now, latest)?;
     let request = Request {
         names: args.names,
