@@ -143,6 +143,12 @@ def spread(values: list[float], digits: int) -> str:
     return f"{statistics.median(values):.{digits}f} ({min(values):.{digits}f} to {max(values):.{digits}f})"
 
 
+def mean(values: list[float]) -> str:
+    """TiKV's log alone flushes in only some windows, whose cost a median would leave out."""
+    error = statistics.stdev(values) / len(values) ** 0.5 if len(values) > 1 else float("nan")
+    return f"mean {statistics.mean(values):.3f}, standard error {error:.3f}"
+
+
 def show(windows: dict[str, list[Window]]) -> None:
     columns = *SERVERS, "client"
     print("\nCPU microseconds per transaction: median (lowest to highest). The total excludes the client.")
@@ -156,7 +162,8 @@ def show(windows: dict[str, list[Window]]) -> None:
         pairs = list(zip(windows[name], windows[ALONE], strict=True))
         goal = f"; goal for the total: at most {GOALS[name]}" if name in GOALS else ""
         print(f"{name:21} total {spread([a.total / b.total for a, b in pairs], 3)}, p99 {spread([a.p99_ms / b.p99_ms for a, b in pairs], 2)}{goal}")
-        print(f"{'':21} total, relative to the client's time: {spread([a.calibrated / b.calibrated for a, b in pairs], 3)}")
+        calibrated = [a.calibrated / b.calibrated for a, b in pairs]
+        print(f"{'':21} total, relative to the client's time: {spread(calibrated, 3)}; {mean(calibrated)}")
 
     print("\nWarnings and errors in the logs of the servers, in all windows:")
     for name, runs in windows.items():
