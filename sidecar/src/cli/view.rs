@@ -4,6 +4,7 @@ use std::net::{SocketAddr, TcpListener};
 use std::path::PathBuf;
 
 use pitr_cluster::tls::{Security, TlsConfig};
+use pitr_daemon::config::Config;
 use pitr_failure::{Code, Exit, Failure};
 use pitr_format::Ts;
 use pitr_foundation::time::{self, Point, Shown};
@@ -19,6 +20,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::args::OutputArgs;
+use super::config::bad;
 use super::interrupt::Interrupt;
 use super::past_args::PastArgs;
 use super::{Outcome, output};
@@ -62,6 +64,8 @@ pub struct Args {
     /// Private key of the server certificate (PEM, unencrypted).
     #[arg(long, value_name = "FILE", requires_all = ["ca", "cert"], hide_short_help = true)]
     key: Option<PathBuf>,
+    #[arg(from_global)]
+    config: Option<PathBuf>,
     #[command(flatten)]
     output: OutputArgs,
 }
@@ -172,7 +176,15 @@ impl Args {
                 .at(self.listen.to_string())
                 .action("specify `--ca`, `--cert` and `--key`, or `--insecure`"));
         };
+        let cert_allowed_cn = match &self.config {
+            Some(file) => {
+                let config = Config::load(file).map_err(|error| bad(file, &error))?;
+                config.security.cert_allowed_cn
+            }
+            None => Vec::new(),
+        };
         Ok(Security::load(TlsConfig {
+            cert_allowed_cn,
             ca_path: ca.clone(),
             cert_path: cert.clone(),
             key_path: key.clone(),

@@ -6,6 +6,7 @@ use std::process::{Child, Command, Stdio};
 use bytes::Bytes;
 use pitr_cluster::pd::PdClient;
 use pitr_cluster::stores::StoreChannels;
+use pitr_cluster::tls::TlsConfig;
 use pitr_format::{EncodedKey, Ts};
 use pitr_lifecycle::Step;
 use pitr_playground::certificates::Authority;
@@ -17,7 +18,7 @@ use tempfile::NamedTempFile;
 use crate::archives::GoldenArchive;
 use crate::command::{Ran, cache_home, fits, kill, tikv_pitr};
 use crate::modelled::Modelled;
-use crate::system::{Client, Cluster, Sidecar, Storage, load};
+use crate::system::{Client, Cluster, Sidecar, Storage, load, section};
 use crate::tls::Site;
 
 /// A `view` that runs as long as this lives.
@@ -229,7 +230,7 @@ fn a_second_view_of_a_moment_reads_no_metadata_of_the_log() {
     assert_ne!(other.code, 0, "{}", other.stdout);
 }
 
-fn walk(dir: &std::path::Path, extension: &str) -> Vec<std::path::PathBuf> {
+pub fn walk(dir: &std::path::Path, extension: &str) -> Vec<std::path::PathBuf> {
     let mut found = Vec::new();
     for entry in std::fs::read_dir(dir).unwrap() {
         let path = entry.unwrap().path();
@@ -255,16 +256,26 @@ fn other_machines_need_certificates() {
     };
     let [ca, cert, key] = files("cluster");
     let at_text = at.to_string();
+    let config = NamedTempFile::new().unwrap();
+    let security = section(&TlsConfig {
+        cert_allowed_cn: vec!["person".to_owned()],
+        ..site.config("cluster")
+    });
+    std::fs::write(&config, security).unwrap();
+    let config = config.path().to_str().unwrap();
     let view = View::start(
         &archive,
         &[
-            "--at", &at_text, "--ca", &ca, "--cert", &cert, "--key", &key,
+            "--at", &at_text, "--ca", &ca, "--cert", &cert, "--key", &key, "--config", config,
         ],
     );
     let [ca, cert, key] = files("person");
     let shown = view.digest(&["--ca", &ca, "--cert", &cert, "--key", &key]);
     assert_eq!(shown, source.scan_digest(at));
     assert_ne!(view.scan(&[]).code, 0);
+    let [ca, cert, key] = files("sidecar");
+    let other_name = view.scan(&["--ca", &ca, "--cert", &cert, "--key", &key]);
+    assert_ne!(other_name.code, 0);
 }
 
 #[test]
