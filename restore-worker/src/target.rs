@@ -109,6 +109,13 @@ pub trait Target: Send + Sync {
         Ok(())
     }
 
+    /// Whether the target has found that this region cannot fetch these files after all. The restore then reads them, and passes their
+    /// records to [`Target::ingest`]. Asked before each [`Target::fetch`], which should fail with [`Class::Refresh`] when the answer changes.
+    fn needs_upload(&self, region: &TargetRegion, files: &[&File]) -> bool {
+        let _ = (region, files);
+        false
+    }
+
     /// How many partitions it can fetch or verify at a time without the help of this process.
     fn parallelism(&self) -> usize {
         0

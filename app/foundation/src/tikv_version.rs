@@ -3,11 +3,14 @@
 mod span;
 pub mod table;
 
+use pitr_proto::backup::StorageBackend;
+use pitr_proto::backup::storage_backend::Backend;
 use pitr_proto::metapb::Store;
 
 use pitr_failure::{Code, Failure};
 use table::{
-    CAPTURE_ABORTS, Limitation, NO_CHANGE_STREAM, NO_LOG_BACKUP, OLD_COMMITS_ABORT, UNSAFE_INGEST,
+    CAPTURE_ABORTS, IGNORES_AZURE_SAS, IGNORES_S3_SESSION, Limitation, NO_CHANGE_STREAM,
+    NO_LOG_BACKUP, OLD_COMMITS_ABORT, UNSAFE_INGEST,
 };
 
 /// Refuses stores whose changes cannot be tailed.
@@ -35,6 +38,39 @@ pub fn aborts_at_old_commits(stores: &[Store]) -> bool {
 /// Returns whether an ingest can damage the transactions that the store writes at the same time.
 pub fn has_unsafe_ingest(store: &Store) -> bool {
     UNSAFE_INGEST.affects(&store.version)
+}
+
+/// Refuses credentials that a store would ignore. It would then be denied, or use an identity of its own.
+pub fn refuse_ignored_credentials(
+    stores: &[Store],
+    storage: &StorageBackend,
+) -> Result<(), Failure> {
+    let limitation = match &storage.backend {
+        Some(Backend::S3(s3)) if !s3.session_token.is_empty() || !s3.role_arn.is_empty() => {
+            &IGNORES_S3_SESSION
+        }
+        Some(Backend::AzureBlobStorage(azure)) if !azure.access_sig.is_empty() => {
+            &IGNORES_AZURE_SAS
+        }
+        _ => return Ok(()),
+    };
+    refuse(stores, limitation, Code::UnsafeTikvVersion).map_err(|failure| {
+        failure.action("use a permanent key, or pass no credentials and give the stores an identity with access to the storage")
+    })
+}
+
+/// Like [`refuse_ignored_credentials`], but only if the identity of a store cannot make up for them: it would sign with a temporary
+/// key and no token.
+pub fn refuse_unusable_credentials(
+    stores: &[Store],
+    storage: &StorageBackend,
+) -> Result<(), Failure> {
+    match &storage.backend {
+        Some(Backend::S3(s3)) if !s3.session_token.is_empty() => {
+            refuse_ignored_credentials(stores, storage)
+        }
+        _ => Ok(()),
+    }
 }
 
 /// Fails, naming the stores, if any has the limitation.
@@ -136,6 +172,37 @@ mod tests {
         let failure = refuse_own_log_too_old(&[store(1, "6.5.0"), store(2, "6.4.0")]).unwrap_err();
         assert_eq!(failure.code, Code::TikvTooOld);
         assert!(failure.place.contains("store 2") && !failure.place.contains("store 1"));
+    }
+
+    #[test]
+    fn credentials_are_refused_only_for_the_stores_that_ignore_them() {
+        let key = "s3://b/p?access-key=a&secret-access-key=s";
+        for (url, version, is_ignored, is_unusable) in [
+            (format!("{key}&session-token=t"), "7.5.7", true, true),
+            (format!("{key}&session-token=t"), "8.1.0", false, false),
+            ("s3://b/p?role-arn=r".to_owned(), "7.5.7", true, false),
+            (key.to_owned(), "6.5.0", false, false),
+            (
+                "azure://c/p?account-name=a&sas-token=t".to_owned(),
+                "7.1.5",
+                true,
+                false,
+            ),
+            (
+                "azure://c/p?account-name=a&sas-token=t".to_owned(),
+                "7.5.0",
+                false,
+                false,
+            ),
+        ] {
+            let stores = [store(1, "8.5.7"), store(2, version)];
+            let storage = pitr_storage::backend_of_url(&url).unwrap();
+            let refused = (
+                refuse_ignored_credentials(&stores, &storage).is_err(),
+                refuse_unusable_credentials(&stores, &storage).is_err(),
+            );
+            assert_eq!(refused, (is_ignored, is_unusable), "{url} {version}");
+        }
     }
 
     #[test]

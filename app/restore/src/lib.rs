@@ -24,6 +24,7 @@ pub mod checks;
 pub mod delegation;
 pub mod directory;
 pub mod estimate;
+mod fetch_failures;
 pub mod identity;
 pub mod import_gate;
 pub mod import_mode;

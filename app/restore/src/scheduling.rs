@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use pitr_format::EncodedRange;
 use pitr_foundation::cluster::{Cluster, pages};
+use pitr_foundation::tikv_version::table::LABEL_STOPS_REPAIR;
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
@@ -24,7 +25,7 @@ const LEAVE_WITHIN: Duration = Duration::from_secs(3);
 pub(super) struct PausedScheduling {
     cluster: Cluster,
     id: String,
-    /// Its task ends when this is dropped.
+    /// Its task ends when this is dropped. Empty if there is no label.
     renewal: JoinSet<()>,
 }
 
@@ -32,6 +33,20 @@ impl PausedScheduling {
     /// For all regions of these encoded ranges, and for those into which they are divided.
     pub async fn begin(cluster: &Cluster, ranges: &[EncodedRange]) -> Self {
         let id = format!("tikv-pitr-{}", Uuid::new_v4());
+        let mut paused = PausedScheduling {
+            cluster: cluster.clone(),
+            id: id.clone(),
+            renewal: JoinSet::new(),
+        };
+        // PD is upgraded before the stores, so it is at least as new as they are.
+        let stores = cluster.tikv_stores().await.unwrap_or_default();
+        if stores
+            .iter()
+            .any(|store| LABEL_STOPS_REPAIR.affects(&store.version))
+        {
+            return paused;
+        }
+
         let ranges = ranges.iter().map(|range| {
             json!({ "start_key": hex::encode(&range.start), "end_key": hex::encode(&range.end) })
         });
@@ -43,22 +58,20 @@ impl PausedScheduling {
         });
         set(cluster, &rule).await;
         let renewed = cluster.clone();
-        let mut renewal = JoinSet::new();
-        renewal.spawn(async move {
+        paused.renewal.spawn(async move {
             loop {
                 sleep(RENEW_EVERY).await;
                 set(&renewed, &rule).await;
             }
         });
-        PausedScheduling {
-            cluster: cluster.clone(),
-            id,
-            renewal,
-        }
+        paused
     }
 
     /// Lets PD move them again.
     pub async fn resume(self) {
+        if self.renewal.is_empty() {
+            return;
+        }
         drop(self.renewal);
         let path = format!("{RULES}/{}", self.id);
         let removed = pages::delete_in_pd(&self.cluster, &path);

@@ -1,23 +1,30 @@
 //! The stores of a target fetch the files of a snapshot themselves, so that this process sends only what the log adds.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::future::try_join_all;
 use futures::{StreamExt, TryStreamExt};
 use parking_lot::Mutex;
 use pitr_archive::fetch::ATTEMPTS;
-use pitr_cluster::import::ImportClient;
+use pitr_cluster::import::{ImportClient, ImportError};
 use pitr_cluster::pd::Region;
 use pitr_env::SystemClock;
+use pitr_failure::{Failure, chain};
 use pitr_format::{Cf, Class, EncodedRange};
 use pitr_foundation::cluster::Cluster;
+use pitr_foundation::tikv_version::table::NO_DOWNLOAD_REWRITE;
 use pitr_proto::backup::File;
-use pitr_proto::import_sstpb::{Range, SstMeta};
+use pitr_proto::import_sstpb::{DownloadRequest, Range, SstMeta};
 use pitr_proto::metapb;
 use pitr_restore_worker::base::Base;
 use pitr_restore_worker::target::TargetError;
+use tokio::sync::OnceCell;
 
+use super::checks::region_of_each_store;
+use super::fetch_failures::FetchFailures;
+use super::stalls::{Stalls, is_disk_full};
 use super::store_access::{Probe, StoreAccess, sst_meta};
 
 /// Files that the stores of a region fetch at a time.
@@ -32,6 +39,10 @@ pub struct SnapshotFetch<'a> {
     cluster: &'a Cluster,
     import: ImportClient,
     rewrites_files: bool,
+    /// Whether every store obeys a request to rewrite a file.
+    can_rewrite: OnceCell<bool>,
+    failures: Mutex<FetchFailures>,
+    stalls: Arc<Stalls>,
     /// The results of [`SnapshotFetch::prefetch`] that were not used yet, by the name of the file and the first key.
     prefetched: Mutex<HashMap<(String, Bytes), Prefetched>>,
 }
@@ -55,12 +66,16 @@ impl<'a> SnapshotFetch<'a> {
         snapshot: &Base,
         cluster: &'a Cluster,
         import: ImportClient,
+        stalls: Arc<Stalls>,
     ) -> Self {
         SnapshotFetch {
             access: access.for_snapshot(snapshot),
             cluster,
             import,
             rewrites_files: false,
+            can_rewrite: OnceCell::new(),
+            failures: Mutex::default(),
+            stalls,
             prefetched: Mutex::default(),
         }
     }
@@ -87,10 +102,7 @@ impl<'a> SnapshotFetch<'a> {
             cf: Cf::Write,
             iv: smallest.cipher_iv.clone(),
         };
-        let asked = self
-            .access
-            .refusal(self.cluster, &self.import, ranges, probe);
-        let why = match asked.await {
+        let why = match self.probe_stores(ranges, probe).await {
             Ok(None) => return true,
             Ok(Some(why)) => why,
             Err(failure) => failure.one_line(),
@@ -100,6 +112,52 @@ impl<'a> SnapshotFetch<'a> {
             "the files of the snapshot are uploaded to the stores, because the stores cannot fetch them"
         );
         false
+    }
+
+    /// Returns why a store with a replica of these ranges cannot read the object. Other stores are probed too, since they get replicas
+    /// when the regions are spread; those that fail get uploads.
+    async fn probe_stores(
+        &self,
+        ranges: &[EncodedRange],
+        probe: Probe<'_>,
+    ) -> Result<Option<String>, Failure> {
+        let with_replicas = region_of_each_store(self.cluster, ranges).await?;
+        let mut regions = with_replicas.clone();
+        // A store does not look up the region of a download.
+        if let Some(region) = with_replicas.values().next() {
+            for store in self.cluster.tikv_stores().await? {
+                regions.entry(store.id).or_insert_with(|| region.clone());
+            }
+        }
+
+        let mut refusals = self.access.refusals(&self.import, regions, probe).await;
+        let refusal = with_replicas.keys().find_map(|id| refusals.remove(id));
+        if refusal.is_none() {
+            for (store_id, why) in refusals {
+                self.failures.lock().exclude_store(store_id);
+                self.warn_of_uploads(store_id, &why);
+            }
+        }
+        Ok(refusal)
+    }
+
+    /// Returns whether these files must be uploaded to the region instead.
+    pub fn needs_upload(&self, region: &Region, files: &[&File]) -> bool {
+        let failures = self.failures.lock();
+        let mut peers = region.meta.peers.iter();
+        peers.any(|peer| {
+            files
+                .iter()
+                .any(|file| failures.excludes(peer.store_id, &file.name))
+        })
+    }
+
+    fn warn_of_uploads(&self, store_id: u64, why: &str) {
+        let subject = format!("store {store_id} cannot fetch the snapshot");
+        let warning = format!(
+            "{subject} ({why}): its files are uploaded instead, which is slower. To avoid that, give the store access to the storage"
+        );
+        self.stalls.warn_once(subject, warning);
     }
 
     /// Makes every peer of the region fetch what the files have of `keys`. Returns the files that can be ingested then.
@@ -183,16 +241,14 @@ impl<'a> SnapshotFetch<'a> {
             cipher_iv: file.cipher_iv.clone(),
             ..sst_meta(&region.meta, &file.cf, file.size)
         };
-        let request = if !self.rewrites_files && can_ingest_unchanged(snapshot, file).await {
+        let request = if self.is_ingested_unchanged(snapshot, file).await? {
             self.access.request_as_is(&name, meta.clone())
         } else {
             self.access.request(&name, meta.clone(), snapshot.ts)
         };
         let peers = region.meta.peers.iter();
-        let downloads = peers.map(|peer| self.import.download(peer.store_id, request.clone()));
-        let taken = try_join_all(downloads)
-            .await
-            .map_err(|error| self.access.refused(&error))?;
+        let downloads = peers.map(|peer| self.download(peer.store_id, file, request.clone()));
+        let taken = try_join_all(downloads).await?;
         let range = taken.first().cloned().flatten();
         if taken.iter().any(|other| *other != range) {
             let what = format!(
@@ -207,19 +263,66 @@ impl<'a> SnapshotFetch<'a> {
             ..meta
         }))
     }
-}
 
-/// Rewriting a file costs a store many times as much as verifying it. But its verification does not cover the global sequence number, and
-/// it panics if it cannot ingest a file, so that part is checked here.
-async fn can_ingest_unchanged(snapshot: &Base, file: &File) -> bool {
-    if file.size < MIN_UNCHANGED_FILE_BYTES {
-        return false;
+    async fn download(
+        &self,
+        store_id: u64,
+        file: &File,
+        request: DownloadRequest,
+    ) -> Result<Option<Range>, TargetError> {
+        let error = match self.import.download(store_id, request).await {
+            Ok(range) => {
+                self.failures.lock().record_success(store_id);
+                return Ok(range);
+            }
+            Err(error) => error,
+        };
+        let mut refusal = self.access.refused(&error);
+        // An upload does not help a store that is down or full.
+        if matches!(error, ImportError::NotFetched { .. }) && !is_disk_full(&refusal.message) {
+            let mut failures = self.failures.lock();
+            failures.record_failure(store_id, &file.name);
+            if failures.excludes(store_id, &file.name) {
+                self.warn_of_uploads(store_id, &refusal.message);
+                refusal.class = Class::Refresh;
+            }
+        }
+        Err(refusal)
     }
-    let (object, clock) = (snapshot.object_of(file), SystemClock::new());
-    let checked = object
-        .check_properties(snapshot.storage.as_ref(), &clock, ATTEMPTS)
-        .await;
-    checked
-        .inspect_err(|error| tracing::debug!(%error, "the stores rewrite the file"))
-        .is_ok()
+
+    /// Rewriting a file costs a store many times as much as verifying it. But its verification does not cover the global sequence number,
+    /// and it panics if it cannot ingest a file, so that part is checked here. Fails if no store may get the file.
+    async fn is_ingested_unchanged(
+        &self,
+        snapshot: &Base,
+        file: &File,
+    ) -> Result<bool, TargetError> {
+        let can_rewrite = self.can_rewrite().await?;
+        let prefers_rewrite = self.rewrites_files || file.size < MIN_UNCHANGED_FILE_BYTES;
+        if can_rewrite && prefers_rewrite {
+            return Ok(false);
+        }
+
+        let (object, clock) = (snapshot.object_of(file), SystemClock::new());
+        let checked = object.check_properties(snapshot.storage.as_ref(), &clock, ATTEMPTS);
+        let Err(error) = checked.await else {
+            return Ok(!prefers_rewrite);
+        };
+        if can_rewrite {
+            tracing::debug!(%error, "the stores rewrite the file");
+            return Ok(false);
+        }
+        self.failures.lock().exclude_file(&file.name);
+        Err(TargetError::new(Class::Refresh, chain(&error)))
+    }
+
+    async fn can_rewrite(&self) -> Result<bool, TargetError> {
+        let ask = async || {
+            let stores = self.cluster.tikv_stores().await;
+            let stores = stores.map_err(|error| TargetError::new(error.class(), chain(&error)))?;
+            let ignores = |store: &metapb::Store| NO_DOWNLOAD_REWRITE.affects(&store.version);
+            Ok(!stores.iter().any(ignores))
+        };
+        self.can_rewrite.get_or_try_init(ask).await.copied()
+    }
 }

@@ -37,6 +37,7 @@ use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout};
 use uuid::Uuid;
 
+use super::checks::region_of_each_store;
 use super::store_access::{Probe, StoreAccess};
 
 /// Every name of ours begins so.
@@ -171,6 +172,7 @@ impl<'a> Staged<'a> {
         let file = unwanted_record(self.restored, temp_dir).map_err(|error| {
             Failure::from_error(Code::BadTempDir, &error).at(temp_dir.display().to_string())
         })?;
+        let regions = region_of_each_store(self.cluster, ranges).await?;
         let name = self.name(&Uuid::new_v4());
         let length = file.len() as u64;
         self.staging.storage.put(&name, file.into()).await?;
@@ -181,11 +183,9 @@ impl<'a> Staged<'a> {
             iv: Bytes::new(),
         };
         let access = &self.staging.access;
-        let refusal = access
-            .refusal(self.cluster, &self.import, ranges, probe)
-            .await;
+        let refusals = access.refusals(&self.import, regions, probe).await;
         self.staging.storage.delete(&name).await?;
-        refusal?.map_or(Ok(()), |what| {
+        refusals.into_values().next().map_or(Ok(()), |what| {
             Err(Failure::new(Code::StagingNotRead, what).at(access.location().uri()))
         })
     }

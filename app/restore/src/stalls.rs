@@ -215,7 +215,7 @@ impl Stalls {
 }
 
 /// Only errors of a store count: the staging storage can be full too.
-fn is_disk_full(error: &str) -> bool {
+pub(super) fn is_disk_full(error: &str) -> bool {
     let message = error.to_ascii_lowercase();
     let [reported_by_tikv @ .., of_any_disk] = FULL_DISK_TEXTS;
     reported_by_tikv.iter().any(|text| message.contains(text))

@@ -1,5 +1,6 @@
 //! A storage from which the stores of a target fetch files themselves, with TiKV's `Download`.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -7,9 +8,8 @@ use futures::future::join_all;
 use pitr_cluster::import::{ImportClient, ImportError};
 use pitr_failure::{Code, Failure, chain};
 use pitr_format::cipher::DataKey;
-use pitr_format::{Cf, EncodedRange, Ts};
+use pitr_format::{Cf, Ts};
 use pitr_foundation::StorageUrl;
-use pitr_foundation::cluster::Cluster;
 use pitr_proto::backup::{CipherInfo, StorageBackend};
 use pitr_proto::import_sstpb::{DownloadRequest, RewriteRule, SstMeta};
 use pitr_proto::metapb::Region;
@@ -21,8 +21,6 @@ use prost::Message;
 use tokio::time::timeout;
 use uuid::Uuid;
 
-use super::checks::region_of_each_store;
-
 /// How long a store may take for its first answer.
 const FIRST_ANSWER: Duration = Duration::from_secs(60);
 
@@ -32,6 +30,9 @@ pub struct StoreAccess {
     location: Location,
     backend: StorageBackend,
     cipher: Option<CipherInfo>,
+    /// Lets a store reuse its client, and so its credentials. A store ignores the storage of a request whose ID it knows, so it is never
+    /// reused for another run or storage.
+    cache_id: Uuid,
 }
 
 /// An object that every store should be able to read.
@@ -62,6 +63,7 @@ impl StoreAccess {
             location: Location::from_backend(&backend)?,
             backend,
             cipher: cipher.map(DataKey::info),
+            cache_id: Uuid::new_v4(),
         })
     }
 
@@ -101,6 +103,7 @@ impl StoreAccess {
                 .map(CipherInfo::decode)
                 .transpose()
                 .map_err(invalid)?,
+            cache_id: Uuid::new_v4(),
         })
     }
 
@@ -141,21 +144,20 @@ impl StoreAccess {
             sst: Some(meta),
             name: name.to_owned(),
             storage_backend: Some(self.backend.clone()),
+            storage_cache_id: self.cache_id.to_string(),
             cipher_info: self.cipher.clone(),
             rewrite_rule: Some(RewriteRule::default()),
             ..DownloadRequest::default()
         }
     }
 
-    /// Why a store of these ranges cannot read an object, if there is one that cannot. No store keeps anything of it.
-    pub(super) async fn refusal(
+    /// The stores that cannot read an object, and why. `regions` has a region to name for each store. No store retains anything of it.
+    pub(super) async fn refusals(
         &self,
-        cluster: &Cluster,
         import: &ImportClient,
-        ranges: &[EncodedRange],
+        regions: BTreeMap<u64, Region>,
         probe: Probe<'_>,
-    ) -> Result<Option<String>, Failure> {
-        let regions = region_of_each_store(cluster, ranges).await?;
+    ) -> BTreeMap<u64, String> {
         let asked = regions.into_iter().map(async |(store_id, region)| {
             let meta = SstMeta {
                 cipher_iv: probe.iv.clone(),
@@ -163,16 +165,15 @@ impl StoreAccess {
             };
             // No record is so old.
             let request = self.request(probe.name, meta, Ts::new(1));
-            match timeout(FIRST_ANSWER, import.download(store_id, request)).await {
-                Ok(Err(error @ ImportError::NotFetched { .. })) => Some(self.describe(&error)),
-                Err(_) => Some(format!(
-                    "store {store_id} did not respond within {FIRST_ANSWER:?}"
-                )),
+            let why = match timeout(FIRST_ANSWER, import.download(store_id, request)).await {
+                Ok(Err(error @ ImportError::NotFetched { .. })) => self.describe(&error),
+                Err(_) => format!("store {store_id} did not respond within {FIRST_ANSWER:?}"),
                 // A store that is busy or away for a moment says nothing about the storage.
-                Ok(_) => None,
-            }
+                Ok(_) => return None,
+            };
+            Some((store_id, why))
         });
-        Ok(join_all(asked).await.into_iter().flatten().next())
+        join_all(asked).await.into_iter().flatten().collect()
     }
 }
 

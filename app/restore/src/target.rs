@@ -291,6 +291,13 @@ impl Target for ClusterTarget<'_> {
         self.watch(&region.range.start, prefetch).await
     }
 
+    fn needs_upload(&self, region: &TargetRegion, files: &[&File]) -> bool {
+        let fetch = self.options.snapshot.as_ref();
+        fetch
+            .zip(region.handle.downcast_ref::<Region>())
+            .is_some_and(|(fetch, region)| fetch.needs_upload(region, files))
+    }
+
     fn parallelism(&self) -> usize {
         PARTITIONS_PER_STORE * self.options.stores
     }

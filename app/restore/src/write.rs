@@ -205,7 +205,8 @@ impl Work<'_> {
             .zip(plan.base.as_ref())
             .filter(|_| !by_transactions)
             .map(|(access, base)| {
-                SnapshotFetch::new(access.clone(), base, self.cluster, import.clone())
+                let stalls = self.ledger.stalls.clone();
+                SnapshotFetch::new(access.clone(), base, self.cluster, import.clone(), stalls)
                     .rewriting_files(staging.is_some())
             });
         let stores = self

@@ -6,11 +6,12 @@ use std::path::Path;
 use std::sync::Arc;
 
 use pitr_env::back_off_as_asked;
-use pitr_format::{Class, EncodedRange};
+use pitr_format::{Cf, Class, EncodedRange};
 use pitr_proto::backup::File;
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, Semaphore};
 
 use super::base_files::check_file;
+use super::upload::copy_keys;
 use super::{Progress, RestoreError, RestoreOptions};
 use crate::base::Base;
 use crate::partition::keys_of;
@@ -28,6 +29,8 @@ pub(super) struct Fetching<'a> {
     pub is_unread: bool,
     /// Held while a file is downloaded for a check. When a store is down, every partition in progress wants to.
     pub checking: &'a Mutex<()>,
+    /// Held while a file is downloaded for an upload.
+    pub uploading: &'a Semaphore,
     /// For temporary files.
     pub dir: &'a Path,
 }
@@ -52,11 +55,18 @@ impl<'a> Fetching<'a> {
     ) -> Result<(), RestoreError> {
         for range in ranges {
             for part in self.by_region(range).await? {
-                let fetched =
-                    self.target
-                        .prefetch(&part.region, &part.keys, self.snapshot, &part.files);
-                if let Err(error) = fetched.await {
-                    self.check_unread(&error, &part.files, checked).await?;
+                if !self.needs_upload(&part) {
+                    let fetched =
+                        self.target
+                            .prefetch(&part.region, &part.keys, self.snapshot, &part.files);
+                    match fetched.await {
+                        Ok(()) => continue,
+                        Err(error) => self.check_refused(&error, &part.files, checked).await?,
+                    }
+                }
+                // No store will check them before the first write.
+                if self.needs_upload(&part) {
+                    self.check_unread(&part.files, checked).await?;
                 }
             }
         }
@@ -76,14 +86,19 @@ impl<'a> Fetching<'a> {
         while let Some(range) = pending.pop() {
             for part in self.by_region(&range).await? {
                 self.progress.touch_target();
-                let fetched =
+                let written = if self.needs_upload(&part) {
+                    self.upload(&part).await?
+                } else {
                     self.target
-                        .fetch(&part.region, &part.keys, self.snapshot, &part.files);
-                let Err(error) = fetched.await else {
+                        .fetch(&part.region, &part.keys, self.snapshot, &part.files)
+                        .await
+                };
+                let Err(error) = written else {
                     attempt = 0;
                     continue;
                 };
-                self.check_unread(&error, &part.files, &mut checked).await?;
+                self.check_refused(&error, &part.files, &mut checked)
+                    .await?;
                 attempt += 1;
                 if attempt >= self.options.attempts || error.class() == Class::Permanent {
                     return Err(error.into());
@@ -97,6 +112,36 @@ impl<'a> Fetching<'a> {
             self.progress.ingested(file.total_bytes, file.total_kvs);
         }
         Ok(())
+    }
+
+    fn needs_upload(&self, part: &RegionFiles<'_>) -> bool {
+        self.target.needs_upload(&part.region, &part.files)
+    }
+
+    /// Reads the files here, and has the target ingest their records. The inner error is that of the target.
+    async fn upload(
+        &self,
+        part: &RegionFiles<'_>,
+    ) -> Result<Result<(), TargetError>, RestoreError> {
+        let mut files = part.files.clone();
+        // A reader must not find a write record before its value.
+        files.sort_by_key(|file| Cf::parse(&file.cf) != Some(Cf::Default));
+        for file in files {
+            let _turn = self.uploading.acquire().await;
+            let copy = copy_keys(self.snapshot, file, &part.keys, self.options, self.dir);
+            let Some(copy) = copy.await? else {
+                continue;
+            };
+            self.progress.touch_target();
+            let copies = [copy];
+            let ingested = self.target.ingest(&part.region, &copies).await;
+            // The directory goes with the partition.
+            let _ = std::fs::remove_file(&copies[0].path);
+            if ingested.is_err() {
+                return Ok(ingested);
+            }
+        }
+        Ok(Ok(()))
     }
 
     async fn by_region(&self, range: &EncodedRange) -> Result<Vec<RegionFiles<'a>>, RestoreError> {
@@ -116,13 +161,24 @@ impl<'a> Fetching<'a> {
     }
 
     /// Finds out whether the target has refused files because they were damaged after they were summarized.
-    async fn check_unread(
+    async fn check_refused(
         &self,
         refusal: &TargetError,
         files: &[&'a File],
         checked: &mut BTreeSet<&'a str>,
     ) -> Result<(), RestoreError> {
-        if !self.is_unread || refusal.class() == Class::Refresh {
+        if refusal.class() == Class::Refresh {
+            return Ok(());
+        }
+        self.check_unread(files, checked).await
+    }
+
+    async fn check_unread(
+        &self,
+        files: &[&'a File],
+        checked: &mut BTreeSet<&'a str>,
+    ) -> Result<(), RestoreError> {
+        if !self.is_unread {
             return Ok(());
         }
         for file in files {

@@ -26,6 +26,7 @@ mod shares;
 mod summarize;
 mod trimmed_base;
 mod unchanged_files;
+mod upload;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -401,6 +402,7 @@ impl SharedRestore<'_> {
             options: &options,
             progress: &progress,
             checking: tokio::sync::Mutex::default(),
+            uploading: tokio::sync::Semaphore::new(upload::UPLOADS_AT_A_TIME),
             scratch: dir.path(),
         };
         let shares = division.reserve(&options).await?;

@@ -179,6 +179,7 @@ impl Schedule<'_> {
             files,
             is_unread,
             checking: &self.checking,
+            uploading: &self.uploading,
             dir,
         }
     }

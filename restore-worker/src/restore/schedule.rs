@@ -41,6 +41,8 @@ pub(super) struct Schedule<'a> {
     pub progress: &'a Arc<Progress>,
     /// Lets one file at a time be downloaded because the target has refused it.
     pub checking: tokio::sync::Mutex<()>,
+    /// Limits the files that are downloaded because the target cannot fetch them.
+    pub uploading: tokio::sync::Semaphore,
     /// For temporary files.
     pub scratch: &'a Path,
 }

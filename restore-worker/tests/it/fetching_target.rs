@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use bytes::Bytes;
 use parking_lot::Mutex;
 use pitr_format::digest::Crc64Xor;
 use pitr_format::key::DATA_PREFIX;
@@ -77,6 +78,8 @@ pub struct FetchingTarget {
     engine: MemoryEngine,
     snapshot: Records,
     fetched_files: Mutex<usize>,
+    /// Regions that begin here or later need uploads.
+    uploads_from: Option<Bytes>,
 }
 
 impl FetchingTarget {
@@ -87,6 +90,7 @@ impl FetchingTarget {
             engine: engine.clone(),
             snapshot,
             fetched_files: Mutex::default(),
+            uploads_from: None,
         }
     }
 }
@@ -103,6 +107,11 @@ impl Target for FetchingTarget {
 
     async fn can_fetch(&self, _: &Base) -> bool {
         true
+    }
+
+    fn needs_upload(&self, region: &TargetRegion, _: &[&File]) -> bool {
+        let start = &region.range.start;
+        self.uploads_from.as_ref().is_some_and(|from| start >= from)
     }
 
     async fn fetch(
@@ -125,8 +134,9 @@ impl Target for FetchingTarget {
     }
 }
 
-/// Restores the snapshot and the log. Returns how many files the target has fetched.
-async fn restore(gc_fence: Option<Ts>, region_bytes: u64) -> usize {
+/// Restores the snapshot and the log. Returns how many files the target has fetched. `uploads_from`: the user keys at which the regions
+/// begin that cannot fetch.
+async fn restore(gc_fence: Option<Ts>, region_bytes: u64, uploads_from: &[&str]) -> usize {
     let mut archive = Synthetic::new(SNAPSHOT).await;
     let mut removal = short(b"removed", 30, 31, "");
     removal.value = WriteRecord::delete(Ts::new(30)).to_bytes();
@@ -139,7 +149,13 @@ async fn restore(gc_fence: Option<Ts>, region_bytes: u64) -> usize {
         MemoryEngine::default(),
         Env::default(),
     );
-    let target = FetchingTarget::new(&engine, snapshot, &env);
+    let encode = |key: &&str| EncodedKey::encode(key.as_bytes()).into_bytes();
+    let splits: Vec<_> = uploads_from.iter().map(encode).collect();
+    let target = FetchingTarget {
+        inner: EngineTarget::with_splits(Arc::new(engine.clone()), env.spawner.clone(), &splits),
+        uploads_from: splits.first().cloned(),
+        ..FetchingTarget::new(&engine, snapshot, &env)
+    };
     let mut window = up_to(END);
     window.log_only = true;
     let restore = SharedRestore {
@@ -165,16 +181,23 @@ async fn restore(gc_fence: Option<Ts>, region_bytes: u64) -> usize {
 
 #[tokio::test]
 async fn a_target_fetches_a_file_that_fits_into_a_region() {
-    assert_eq!(restore(None, 1 << 20).await, 1);
+    assert_eq!(restore(None, 1 << 20, &[]).await, 1);
 }
 
 #[tokio::test]
 async fn a_file_of_several_regions_is_sent() {
-    assert_eq!(restore(None, 20).await, 0);
+    assert_eq!(restore(None, 20, &[]).await, 0);
 }
 
 #[tokio::test]
 async fn a_file_whose_records_would_be_hidden_later_is_sent() {
     // A GC fence hides a record from readers after it.
-    assert_eq!(restore(Some(Ts::new(500)), 1 << 20).await, 0);
+    assert_eq!(restore(Some(Ts::new(500)), 1 << 20, &[]).await, 0);
+}
+
+#[tokio::test]
+async fn regions_that_cannot_fetch_get_their_own_keys_of_a_file() {
+    // The region at `x` lies within the bounds of the file, but has none of its keys.
+    assert_eq!(restore(None, 1 << 20, &["b", "p", "x"]).await, 1);
+    assert_eq!(restore(None, 1 << 20, &["a", "p"]).await, 0);
 }

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Condvar, Mutex};
 
@@ -28,8 +29,8 @@ pub fn nobody() -> TcpSocket {
 struct Plan {
     /// Method and a part of the target: such requests wait.
     hold: Option<(&'static str, String)>,
-    /// The same: such requests are answered with a status; only the n-th if a number is given.
-    fail: Option<(&'static str, String, u16, Option<usize>)>,
+    /// The same: such requests are answered with a status; only those with these numbers, from 0.
+    fail: Option<(&'static str, String, u16, Range<usize>)>,
     /// `If-None-Match` means nothing.
     ignores_conditions: bool,
     /// A part of the target: such objects are there and cannot be read.
@@ -130,23 +131,24 @@ impl Bucket {
 
     /// Answers requests with a status.
     pub fn fail(&self, method: &'static str, part: &str, status: u16) {
-        self.plan_failure(method, part, status, None);
+        self.fail_some(method, part, status, 0..usize::MAX);
     }
 
     /// Answers only the next such request with a status.
     pub fn fail_next(&self, method: &'static str, part: &str, status: u16) {
-        self.plan_failure(method, part, status, Some(0));
+        self.fail_some(method, part, status, 0..1);
     }
 
     /// Answers only the n-th request (from 0) with a status.
     pub fn fail_nth(&self, method: &'static str, status: u16, nth: usize) {
-        self.plan_failure(method, "", status, Some(nth));
+        self.fail_some(method, "", status, nth..nth + 1);
     }
 
-    fn plan_failure(&self, method: &'static str, part: &str, status: u16, nth: Option<usize>) {
+    /// Answers only the requests with these numbers (from 0) with a status.
+    pub fn fail_some(&self, method: &'static str, part: &str, status: u16, numbers: Range<usize>) {
         let mut state = self.shared.0.lock().unwrap();
         state.matched = 0;
-        state.plan.fail = Some((method, part.to_owned(), status, nth));
+        state.plan.fail = Some((method, part.to_owned(), status, numbers));
     }
 
     /// Replaces objects also where it was asked to keep them.
@@ -266,13 +268,12 @@ impl Bucket {
             state = changed.wait(state).unwrap();
         }
         state.held -= 1;
-        let (method, part, status, nth) = state.plan.fail.clone()?;
+        let (method, part, status, numbers) = state.plan.fail.clone()?;
         if !meets(method, &part) {
             return None;
         }
         state.matched += 1;
-        let now = nth.is_none_or(|nth| state.matched == nth + 1);
-        now.then_some(status)
+        numbers.contains(&(state.matched - 1)).then_some(status)
     }
 }
 

@@ -5,6 +5,7 @@ use pitr_format::EncodedKey;
 use crate::bucket::Bucket;
 use crate::command::Ran;
 use crate::system::{Client, Cluster, Sidecar, Storage};
+use crate::views::walk;
 
 /// A cluster whose log changed some of the keys that its snapshot has.
 struct Changed {
@@ -87,6 +88,47 @@ fn a_snapshot_that_the_stores_cannot_read_is_sent_to_them() {
         "{}",
         ran.stderr
     );
+}
+
+#[test]
+fn a_file_that_a_store_cannot_fetch_after_the_probe_is_uploaded() {
+    let changed = Changed::new();
+    let bucket = Bucket::of(changed.base.dir());
+    // The probe is for a file of write records. The restore reads the values once, and then the store tries three times.
+    bucket.fail_some("GET", "default.sst", 403, 1..4);
+    let (_, ran) = changed.restore(&bucket, &[]);
+    assert_eq!(bucket.count("GET", "default.sst"), 5);
+    let warnings = ran.stderr.matches("its files are uploaded instead");
+    assert_eq!(warnings.count(), 1, "{}", ran.stderr);
+}
+
+#[test]
+fn a_store_that_cannot_rewrite_never_gets_a_file_with_a_damaged_end() {
+    const PROPERTY: &[u8] = b"global_seqno";
+    let (source, base) = (Cluster::start(), Storage::new());
+    Client::of(&source).put(b"key", b"value");
+    let url = base.url();
+    source.run(&["backup", "txn", "-s", &url, "--json"]).json();
+    let restore = |version: &str| {
+        let target = Cluster::start_with(|config| config.store_version = version.to_owned());
+        let ran = target.run(&["restore", "txn", "--json", "-s", &url]);
+        (ran, target.scan_digest(Client::of(&target).now()).1)
+    };
+    // This stores the summary, after which only the stores read the file.
+    assert_eq!(restore("8.1.2").1, 1);
+
+    let [file] = &walk(base.dir(), "sst")[..] else {
+        panic!("one key needs one file");
+    };
+    let mut bytes = std::fs::read(file).unwrap();
+    let mut windows = bytes.windows(PROPERTY.len());
+    let property = windows.rposition(|window| window == PROPERTY).unwrap();
+    bytes[property + PROPERTY.len()] ^= 1;
+    std::fs::write(file, bytes).unwrap();
+
+    let (refused, keys) = restore("8.1.2");
+    refused.fails_with(20, &[file.file_name().unwrap().to_str().unwrap()]);
+    assert_eq!(keys, 0);
 }
 
 #[test]

@@ -3,6 +3,7 @@
 use pitr_format::catalog::CATALOG_DIR;
 use pitr_format::object_name::{BACKUP_META, START_PROBE};
 
+use crate::bucket::Bucket;
 use crate::stores::always_answering;
 use crate::system::{Client, Cluster, Sidecar, Storage, load};
 
@@ -79,4 +80,13 @@ fn where_tikv_writes_the_log_itself_nothing_is_tailed_and_no_version_refused() {
         config.advertise_status_addrs = vec![status.to_string()];
     });
     assert!(checked_stores(&cluster).starts_with("OK"));
+}
+
+#[test]
+fn a_snapshot_with_a_session_token_is_refused_if_a_store_would_drop_it() {
+    let (cluster, directory) = (cluster_of("7.5.6"), Storage::new());
+    let bucket = Bucket::of(directory.dir());
+    let refused = cluster.run(&["backup", "txn", "-s", &bucket.url()]);
+    refused.fails_with(11, &["PITR1107", "session-token", "7.5.6"]);
+    assert_eq!(bucket.puts(), 0);
 }

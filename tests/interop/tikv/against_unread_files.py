@@ -4,6 +4,7 @@ import json
 import os
 import pathlib
 import random
+import shutil
 import subprocess
 import unittest
 
@@ -80,6 +81,24 @@ class UnreadFiles(WithTikv):
                     self.assertEqual(json.loads(repeated.stdout)["verified_by"], method)
                     self.assertEqual(TxnClient(target.pd).checksum(ts), expected)
                     target.destroy()
+
+    def test_files_that_a_store_cannot_fetch_after_the_probe_are_uploaded(self) -> None:
+        ts, _ = self.summarized_snapshot()
+        expected = self.client.checksum(ts)
+        self.fleet.stop()
+        # Each process resolves the URL in its own working directory, and that of the store lacks the files of values.
+        archive, seen_by_store = self.place.path("archive"), self.place.path("store-directory")
+        shutil.copytree(archive, seen_by_store / "archive", ignore=shutil.ignore_patterns("*default.sst"))
+        self.addCleanup(os.chdir, pathlib.Path.cwd())
+        os.chdir(seen_by_store)
+        target = TikvCluster(self.place, "target").start()
+
+        command = TARGET / "tikv-pitr", "restore", "point", "-u", target.pd, "-s", "local:///proc/self/cwd/archive", "--at", str(ts), "--json"
+        restored = subprocess.run(command, cwd=archive.parent, capture_output=True, text=True, check=False)
+        self.assertEqual(restored.returncode, 0, restored.stderr)
+        self.assertIn("its files are uploaded instead", restored.stderr)
+        self.assertEqual(TxnClient(target.pd).checksum(ts), expected)
+        target.destroy()
 
     def put_back(self, archive: dict[pathlib.Path, bytes]) -> None:
         """Undoes the damage, and the record of it."""

@@ -107,8 +107,35 @@ pub static NO_DOWNLOAD_REWRITE: Limitation = Limitation {
     name: "no_download_rewrite",
     versions: &[Before((7, 5, 7)), Between((7, 6, 0), (8, 5, 1))],
     what: "a store cannot be asked to rewrite a file that it downloads",
-    handling: "[`--staging`](concepts/restores.md#staging) restores the same data, without bloom filters.",
+    handling: "Checks the end of every snapshot file before a store fetches it. [`--staging`](concepts/restores.md#staging) restores the same data, without bloom filters.",
     source: "`sst_importer/src/sst_importer.rs` lacks `ignore_after_timestamp`",
+};
+
+/// The stores stand for the version of PD.
+pub static LABEL_STOPS_REPAIR: Limitation = Limitation {
+    name: "label_stops_repair",
+    versions: &[Before((6, 5, 3))],
+    what: "PD does not replace lost replicas of regions whose scheduling is paused",
+    handling: "A restore does not pause scheduling.",
+    source: "`checker_controller.go` in tikv/pd",
+};
+
+/// The store signs with the temporary key alone, or uses its own identity instead of the role.
+pub static IGNORES_S3_SESSION: Limitation = Limitation {
+    name: "ignores_s3_session",
+    versions: &[Before((7, 6, 0))],
+    what: "TiKV ignores the `session-token` and the `role-arn` of a storage",
+    handling: "Refuses a new task of TiKV's own log with either, and a snapshot with a token (`PITR1107`). A restore uploads what the stores cannot fetch.",
+    source: "`cloud/aws/src/s3.rs`",
+};
+
+/// The store uses its own identity instead.
+pub static IGNORES_AZURE_SAS: Limitation = Limitation {
+    name: "ignores_azure_sas",
+    versions: &[Before((7, 2, 0))],
+    what: "TiKV ignores the SAS token of a storage",
+    handling: "Refuses a new task of TiKV's own log with a token (`PITR1107`). A restore uploads what the stores cannot fetch.",
+    source: "`cloud/azure/src/azblob.rs`",
 };
 
 /// The call is answered with `Unimplemented`.
@@ -142,7 +169,7 @@ pub static ZERO_FLUSH_TIME: Limitation = Limitation {
 };
 
 /// All rows.
-pub static LIMITATIONS: [&Limitation; 11] = [
+pub static LIMITATIONS: [&Limitation; 14] = [
     &NO_LOG_BACKUP,
     &NO_CHANGE_STREAM,
     &CAPTURE_ABORTS,
@@ -151,6 +178,9 @@ pub static LIMITATIONS: [&Limitation; 11] = [
     &OLD_COMMITS_ABORT,
     &UNSAFE_INGEST,
     &NO_DOWNLOAD_REWRITE,
+    &LABEL_STOPS_REPAIR,
+    &IGNORES_S3_SESSION,
+    &IGNORES_AZURE_SAS,
     &NO_FLUSH_NOW,
     &DECIMAL_META_NAMES,
     &ZERO_FLUSH_TIME,
@@ -179,6 +209,9 @@ mod tests {
                 "7.5.6 8.5.2 8.5.8 9.0.0-beta.1",
             ),
             (&NO_DOWNLOAD_REWRITE, "7.5.6 8.1.2 8.5.1", "7.5.7 8.5.2"),
+            (&LABEL_STOPS_REPAIR, "6.5.2", "6.5.3 7.1.0"),
+            (&IGNORES_S3_SESSION, "6.5.12 7.5.7", "7.6.0 8.1.2"),
+            (&IGNORES_AZURE_SAS, "7.1.6", "7.2.0 7.5.0"),
             (&NO_FLUSH_NOW, "7.5.7 8.5.5", "8.5.6 9.0.0-beta.1"),
             (
                 &DECIMAL_META_NAMES,

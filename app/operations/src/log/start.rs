@@ -286,6 +286,10 @@ pub(super) async fn inspect(
     let key = request.security_config()?;
     let safe = hazards::refuse_unsafe_key(cluster, request.source, key.as_ref()).await;
     preflight.require(&STABLE_TIKV, safe)?;
+    if request.source == Source::Builtin {
+        let usable = tikv_version::refuse_ignored_credentials(&stores, &destination.backend);
+        preflight.require(&STABLE_TIKV, usable)?;
+    }
     notes.extend(destination.notes.iter().cloned());
     notes.extend(raw_keys.as_ref().and_then(RawKeys::note).map(Note::Text));
     let volumes = juicefs::notes(

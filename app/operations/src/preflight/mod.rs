@@ -97,7 +97,7 @@ pub static SUPPORTED_TIKV: Requirement = Requirement {
 
 /// Versions on which the task has no [hazard](hazards).
 pub static STABLE_TIKV: Requirement = Requirement {
-    what: "no TiKV can abort because of the task, or ignores its key",
+    what: "no TiKV can abort because of the task, or ignores its key or credentials",
     code: Code::UnsafeTikvVersion,
     log_start: Refuse,
     serve: RefuseNewLog,

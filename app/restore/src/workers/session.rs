@@ -210,10 +210,9 @@ impl Session<'_> {
         let import =
             ImportClient::new(StoreChannels::new(cluster.pd.clone())).with_rate(self.rate.clone());
         // The stores get the credentials of the command, never those of the worker.
-        let snapshot = plan
-            .base
-            .as_ref()
-            .map(|base| SnapshotFetch::new(access, base, cluster, import.clone()));
+        let snapshot = plan.base.as_ref().map(|base| {
+            SnapshotFetch::new(access, base, cluster, import.clone(), self.stalls.clone())
+        });
         let target_options = TargetOptions {
             snapshot,
             stalls: self.stalls.clone(),

@@ -63,6 +63,10 @@ impl Target for WorkerTarget<'_> {
         self.target.prefetch(region, keys, snapshot, files).await
     }
 
+    fn needs_upload(&self, region: &TargetRegion, files: &[&File]) -> bool {
+        self.target.needs_upload(region, files)
+    }
+
     fn parallelism(&self) -> usize {
         self.target.parallelism()
     }

@@ -36,7 +36,7 @@ use pitr_foundation::cluster::rate::{self, Limited};
 use pitr_foundation::cluster::{Cluster, gc_holds, scan};
 use pitr_foundation::ranges::{self, RawRange};
 use pitr_foundation::storage::if_exists;
-use pitr_foundation::time;
+use pitr_foundation::{tikv_version, time};
 use pitr_proto::backup::storage_backend::Backend;
 use pitr_proto::backup::{BackupRequest, CompressionType, File, StorageBackend};
 use pitr_storage::cloud::{CloudAccess, with_write_checksums};
@@ -152,6 +152,7 @@ pub(super) async fn take_after(
         ranges => ranges,
     };
     scan::refuse_other_api(cluster, asked_for).await?;
+    tikv_version::refuse_unusable_credentials(&cluster.tikv_stores().await?, &request.storage)?;
     let storage = request
         .clouds
         .open(&Location::from_backend(&request.storage)?)?;

@@ -1,0 +1,107 @@
+//! Decides when a restore stops asking stores to fetch the files of a snapshot, and uploads them instead.
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+/// Fewer failures may be faults of single requests.
+const MAX_FAILURES: u32 = 3;
+/// Uploads are much slower, so a short outage of the storage must not decide the rest of a long restore.
+const RETRY_AFTER: Duration = Duration::from_secs(5 * 60);
+
+#[derive(Default)]
+pub(super) struct FetchFailures {
+    /// The stores whose last fetches have failed, by ID.
+    stores: HashMap<u64, StoreFailures>,
+    /// By name. A store may be unable to fetch only some files, and its successes with others then hide that.
+    files: HashMap<String, u32>,
+}
+
+enum StoreFailures {
+    Permanent,
+    InARow { count: u32, last: Instant },
+}
+
+impl FetchFailures {
+    /// Excludes a store for the whole restore.
+    pub fn exclude_store(&mut self, store_id: u64) {
+        self.stores.insert(store_id, StoreFailures::Permanent);
+    }
+
+    pub fn exclude_file(&mut self, name: &str) {
+        self.files.insert(name.to_owned(), MAX_FAILURES);
+    }
+
+    pub fn record_failure(&mut self, store_id: u64, file: &str) {
+        *self.files.entry(file.to_owned()).or_default() += 1;
+        let count = match self.stores.get(&store_id) {
+            Some(StoreFailures::Permanent) => return,
+            Some(StoreFailures::InARow { count, .. }) => count + 1,
+            None => 1,
+        };
+        let last = Instant::now();
+        self.stores
+            .insert(store_id, StoreFailures::InARow { count, last });
+    }
+
+    pub fn record_success(&mut self, store_id: u64) {
+        self.stores.remove(&store_id);
+    }
+
+    /// Returns whether the store should not be asked for the file now.
+    pub fn excludes(&self, store_id: u64, file: &str) -> bool {
+        let excludes_store = match self.stores.get(&store_id) {
+            Some(StoreFailures::Permanent) => true,
+            Some(StoreFailures::InARow { count, last }) => {
+                *count >= MAX_FAILURES && last.elapsed() < RETRY_AFTER
+            }
+            None => false,
+        };
+        excludes_store || self.files.get(file) >= Some(&MAX_FAILURES)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::advance;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_store_is_excluded_after_three_failures_in_a_row_and_tried_again_later() {
+        let mut failures = FetchFailures::default();
+        failures.record_failure(1, "a");
+        failures.record_success(1);
+        failures.record_failure(1, "b");
+        failures.record_failure(1, "c");
+        assert!(!failures.excludes(1, "other"));
+        failures.record_failure(1, "d");
+        assert!(failures.excludes(1, "other") && !failures.excludes(2, "other"));
+
+        advance(RETRY_AFTER).await;
+        assert!(!failures.excludes(1, "other"));
+        failures.record_failure(1, "e");
+        assert!(failures.excludes(1, "other"), "one more failure is enough");
+    }
+
+    #[test]
+    fn successes_with_other_files_do_not_hide_one_that_keeps_failing() {
+        let mut failures = FetchFailures::default();
+        for _ in 0..MAX_FAILURES {
+            assert!(!failures.excludes(1, "denied"));
+            failures.record_failure(1, "denied");
+            failures.record_success(1);
+        }
+        assert!(failures.excludes(1, "denied") && !failures.excludes(1, "other"));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_store_that_failed_the_probe_is_not_tried_again() {
+        let mut failures = FetchFailures::default();
+        failures.exclude_store(1);
+        failures.record_failure(1, "a");
+        advance(2 * RETRY_AFTER).await;
+        assert!(failures.excludes(1, "other"));
+    }
+}
