@@ -38,11 +38,19 @@ impl AddressError {
     }
 }
 
+/// A storage URL that is given as an address by mistake has credentials in its query.
+fn without_query(address: &str) -> String {
+    match address.split_once('?') {
+        Some((place, _)) => format!("{place}?…"),
+        None => address.to_owned(),
+    }
+}
+
 /// Brings `host:port` and `http://host:port/` to the form `http://host:port`, or `https://host:port`
 /// where there are certificates. PD reports URLs, stores report bare addresses.
 pub fn normalize(security: &Security, address: &str) -> Result<String, AddressError> {
     let refuse = |reason: &str| AddressError {
-        address: address.to_owned(),
+        address: without_query(address),
         reason: reason.to_owned(),
     };
     let trimmed = address.trim();

@@ -4,6 +4,7 @@
 
 mod archive;
 mod args;
+mod argument_secrets;
 mod backup_txn;
 mod base_export;
 mod base_make;
@@ -331,6 +332,7 @@ pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     let args: Vec<OsString> = args.into_iter().collect();
     // Looked for here as well, since a command line that cannot be parsed has to be answered too.
     let json = args.iter().any(|arg| arg == "--json");
+    output::hide_secrets_of(&args);
     let variable = |name: &str| std::env::var_os(name);
     let (program, args) = match defaults::complete(Cli::command(), args, variable) {
         Ok(completed) => completed,
@@ -344,8 +346,7 @@ pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
         Ok(cli) => cli,
         Err(error) if json && error.use_stderr() => return end(Err(misused(&error)), json),
         Err(error) if error.use_stderr() => {
-            // Nothing is left to do when even that cannot be printed.
-            let _ = error.print();
+            output::usage_error(&error);
             return ExitCode::from(Code::BadArguments.exit() as u8);
         }
         Err(help) => {

@@ -3,6 +3,7 @@
 //! Whatever cannot be written to stdout is noted here, and [`end`] makes a failure of it, through which every verb goes:
 //! so a verb finishes its work and need not think of it.
 
+use std::ffi::OsString;
 use std::fmt::Display;
 use std::io::{self, BufWriter, ErrorKind, IsTerminal, Stdout, Write};
 use std::sync::OnceLock;
@@ -14,12 +15,36 @@ use pitr_daemon::{json, stderr};
 use pitr_failure::{Advice, Code, Failure};
 pub use pitr_foundation::size::bytes;
 
+use super::argument_secrets::ArgumentSecrets;
 use super::{Outcome, result_file};
 
 /// Why stdout took no more: one for the process, as stdout is.
 static REFUSED: OnceLock<io::Error> = OnceLock::new();
 
 static ARGUMENTS: OnceLock<KnownArguments> = OnceLock::new();
+
+static SECRETS: OnceLock<ArgumentSecrets> = OnceLock::new();
+
+/// Keeps the credentials in these arguments out of errors.
+pub(super) fn hide_secrets_of(arguments: &[OsString]) {
+    SECRETS.get_or_init(|| ArgumentSecrets::of(arguments));
+}
+
+fn without_secrets(text: &str) -> String {
+    SECRETS.get_or_init(ArgumentSecrets::default).redact(text)
+}
+
+/// Prints why the command line cannot be parsed.
+pub(super) fn usage_error(error: &clap::Error) {
+    let text = error.to_string();
+    let redacted = without_secrets(&text);
+    // Nothing is left to do when even that cannot be printed.
+    let _ = if redacted == text {
+        error.print()
+    } else {
+        write!(io::stderr(), "{redacted}")
+    };
+}
 
 /// Records the command line, whose values complete suggested commands.
 pub(super) fn set_arguments(mut matches: &clap::ArgMatches) {
@@ -166,7 +191,9 @@ pub fn new_screen() {
 /// Prints a failure to stderr: four lines for people, or one line of JSON, always the last.
 pub fn failure(failure: &Failure, as_json: bool) {
     let failure = Failure {
-        action: advice(&failure.action).into(),
+        what: without_secrets(&failure.what),
+        place: without_secrets(&failure.place),
+        action: without_secrets(&advice(&failure.action)).into(),
         ..failure.clone()
     };
     result_file::keep(&failure.document());

@@ -213,3 +213,26 @@ fn a_group_of_verbs_alone_is_no_verb() {
     }
     assert_eq!(run(&[]).code, 2);
 }
+
+#[test]
+fn a_misplaced_storage_url_is_quoted_without_its_credentials() {
+    const URL: &str = "s3://bucket/p?access-key=canary1&secret-access-key=canary2";
+    for line in [
+        "serve URL",
+        "status URL --json",
+        "restore point URL",
+        "serve -u URL --status-addr 127.0.0.1:0",
+        "log status -u URL",
+        "log status -u URL --json",
+        "check -u URL",
+        "status -u URL",
+        "backup ratelimit URL",
+        "explain URL",
+    ] {
+        let line = line.replace("URL", URL);
+        let ran = run(&line.split(' ').collect::<Vec<_>>());
+        let printed = ran.stdout + &ran.stderr;
+        assert_ne!(ran.code, 0, "{line}: {printed}");
+        assert!(!printed.contains("canary"), "{line}: {printed}");
+    }
+}

@@ -1,0 +1,86 @@
+//! Removes the credentials of the command line from errors.
+//!
+//! A URL that is parsed as a storage hides its own. One that lacks its flag, or follows another flag, is only text, which errors quote.
+
+use std::ffi::OsString;
+
+/// Parts of the names of URL parameters that hold credentials.
+const SECRET_NAMES: [&str; 7] = [
+    "secret",
+    "token",
+    "password",
+    "sig",
+    "access-key",
+    "account-key",
+    "encryption-key",
+];
+
+/// The texts to replace, each with its replacement.
+#[derive(Default)]
+pub(super) struct ArgumentSecrets(Vec<(String, String)>);
+
+impl ArgumentSecrets {
+    pub fn of(arguments: &[OsString]) -> Self {
+        let mut found = Vec::new();
+        for argument in arguments {
+            let argument = argument.to_string_lossy();
+            let Some((_, url)) = argument.split_once("://") else {
+                continue;
+            };
+            let (place, query) = url.split_once('?').unwrap_or((url, ""));
+            if let Some((user, _)) = place
+                .rsplit_once('@')
+                .filter(|(user, _)| user.contains(':'))
+            {
+                found.push((format!("{user}@"), "redacted@".to_owned()));
+            }
+            for parameter in query.split('&') {
+                if let Some((name, value)) = parameter.split_once('=')
+                    && !value.is_empty()
+                    && is_secret(name)
+                {
+                    found.push((parameter.to_owned(), format!("{name}=redacted")));
+                }
+            }
+        }
+        // One may be a part of another.
+        found.sort_by_key(|(secret, _)| std::cmp::Reverse(secret.len()));
+        ArgumentSecrets(found)
+    }
+
+    pub fn redact(&self, text: &str) -> String {
+        let replace =
+            |text: String, (secret, shown): &(String, String)| text.replace(secret, shown);
+        self.0.iter().fold(text.to_owned(), replace)
+    }
+}
+
+fn is_secret(name: &str) -> bool {
+    let name = name.to_ascii_lowercase().replace('_', "-");
+    SECRET_NAMES.iter().any(|part| name.contains(part))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_credentials_of_urls_are_replaced() {
+        for (argument, shown) in [
+            (
+                "s3://b/p?region=r&access-key=AK&secret_access_key=a/b+c=",
+                "s3://b/p?region=r&access-key=redacted&secret_access_key=redacted",
+            ),
+            ("--pd=s3://id:a/b@bucket", "--pd=s3://redacted@bucket"),
+            (
+                "azure://c?sas-token=sv=1&sig=abc",
+                "azure://c?sas-token=redacted&sig=redacted",
+            ),
+            ("tikv://pd/v?key=/k.pem", "tikv://pd/v?key=/k.pem"),
+            ("token=1", "token=1"),
+        ] {
+            let secrets = ArgumentSecrets::of(&[argument.into()]);
+            assert_eq!(secrets.redact(argument), shown);
+        }
+    }
+}
