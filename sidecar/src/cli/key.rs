@@ -3,7 +3,7 @@
 use pitr_archive::encryption::key_rings;
 use pitr_authority::{AuthorityError, archive_identity};
 use pitr_daemon::storage;
-use pitr_encryption::{Keys, MasterKey, rotation};
+use pitr_encryption::{KeyError, Keys, MasterKey, rotation};
 use pitr_env::SystemClock;
 use pitr_failure::{Code, Exit, Failure, NextCommand, advice};
 use pitr_format::key_ring::KeyRing;
@@ -225,7 +225,21 @@ async fn remove_key(
             }
         }
     }
-    Ok(rotation::remove(storage, keys, &old).await?)
+    rotation::remove(storage, keys, &old)
+        .await
+        .map_err(|error| {
+            let is_half_done =
+                matches!(&error, KeyError::Storage(error) if error.action == "delete");
+            let failure = Failure::from(error);
+            if !is_half_done {
+                return failure;
+            }
+            failure
+                .effect(format!(
+                    "the key ring was replaced, but {old} still opens its older generations"
+                ))
+                .action("allow deletions in the storage, and run this command again")
+        })
 }
 
 /// Whether the archive of a task is known to have another data key.

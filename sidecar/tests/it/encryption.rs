@@ -397,6 +397,32 @@ fn a_key_is_rotated_without_rewriting_data() {
 }
 
 #[test]
+fn a_removal_that_may_not_delete_reports_that_the_key_still_works() {
+    let keys = [1, 2].map(KeyFile::new);
+    let [old, new] = keys.each_ref().map(KeyFile::url);
+    let (_, archive, _) = encrypted_archive(&old);
+    let added = ["--master-key", &old, "--new-key", &new];
+    on(&archive, &["key", "add", "--json"], &added).json();
+    let bucket = Bucket::of(archive.dir());
+    let url = bucket.url();
+    let remove = || {
+        let command = ["key", "remove", "--log-stopped", "--json", "-s", &url];
+        tikv_pitr(&[&command[..], &["--master-key", &new, "--old-key", &old]].concat())
+    };
+
+    bucket.fail("DELETE", "", 403);
+    let error = remove().error().to_string();
+    assert!(
+        error.contains("still opens") && error.contains("allow deletions"),
+        "{error}"
+    );
+    bucket.mend();
+    assert_eq!(remove().json()["master_keys"], serde_json::json!([new]));
+    let with_old_key = on(&archive, &["key", "list"], &["--master-key", &old]);
+    assert_ne!(with_old_key.code, 0);
+}
+
+#[test]
 fn an_offline_key_opens_what_is_written_after_a_rotation() {
     let keys = [1, 2, 3].map(KeyFile::new);
     let [old, new, offline] = keys.each_ref().map(KeyFile::url);
