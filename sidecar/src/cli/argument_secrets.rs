@@ -24,13 +24,14 @@ impl ArgumentSecrets {
         let mut found = Vec::new();
         for argument in arguments {
             let argument = argument.to_string_lossy();
-            let Some((_, url)) = argument.split_once("://") else {
-                continue;
-            };
+            // A mistyped URL may lack its scheme.
+            let url = argument
+                .split_once("://")
+                .map_or(&*argument, |(_, url)| url);
             let (place, query) = url.split_once('?').unwrap_or((url, ""));
             if let Some((user, _)) = place
                 .rsplit_once('@')
-                .filter(|(user, _)| user.contains(':'))
+                .filter(|(user, _)| argument.contains("://") && user.contains(':'))
             {
                 found.push((format!("{user}@"), "redacted@".to_owned()));
             }
@@ -77,7 +78,9 @@ mod tests {
                 "azure://c?sas-token=redacted&sig=redacted",
             ),
             ("tikv://pd/v?key=/k.pem", "tikv://pd/v?key=/k.pem"),
+            ("s3:/b?session-token=t", "s3:/b?session-token=redacted"),
             ("token=1", "token=1"),
+            ("vol:/a@b", "vol:/a@b"),
         ] {
             let secrets = ArgumentSecrets::of(&[argument.into()]);
             assert_eq!(secrets.redact(argument), shown);

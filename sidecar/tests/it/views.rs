@@ -261,7 +261,8 @@ fn other_machines_need_certificates() {
         cert_allowed_cn: vec!["person".to_owned()],
         ..site.config("cluster")
     });
-    std::fs::write(&config, security).unwrap();
+    let pd = source.pds();
+    std::fs::write(&config, format!("pd-endpoints = {pd:?}\n{security}")).unwrap();
     let config = config.path().to_str().unwrap();
     let view = View::start(
         &archive,
