@@ -9,6 +9,10 @@ use tokio::time::Instant;
 const MAX_FAILURES: u32 = 3;
 /// Uploads are much slower, so a short outage of the storage must not decide the rest of a long restore.
 const RETRY_AFTER: Duration = Duration::from_secs(5 * 60);
+/// A fetch that fails after so long has hung, as behind a firewall that drops packets. Repeating it would stall the restore.
+pub(super) const HUNG_AFTER: Duration = Duration::from_secs(60);
+/// A store that hangs is tried again after this multiple of the time that it has wasted.
+const RETRY_FACTOR: u32 = 10;
 
 #[derive(Default)]
 pub(super) struct FetchFailures {
@@ -20,7 +24,7 @@ pub(super) struct FetchFailures {
 
 enum StoreFailures {
     Permanent,
-    InARow { count: u32, last: Instant },
+    InARow { count: u32, retry_at: Instant },
 }
 
 impl FetchFailures {
@@ -33,16 +37,21 @@ impl FetchFailures {
         self.files.insert(name.to_owned(), MAX_FAILURES);
     }
 
-    pub fn record_failure(&mut self, store_id: u64, file: &str) {
-        *self.files.entry(file.to_owned()).or_default() += 1;
+    pub fn record_failure(&mut self, store_id: u64, file: &str, elapsed: Duration) {
+        let weight = if elapsed < HUNG_AFTER {
+            1
+        } else {
+            MAX_FAILURES
+        };
+        *self.files.entry(file.to_owned()).or_default() += weight;
         let count = match self.stores.get(&store_id) {
             Some(StoreFailures::Permanent) => return,
-            Some(StoreFailures::InARow { count, .. }) => count + 1,
-            None => 1,
+            Some(StoreFailures::InARow { count, .. }) => count + weight,
+            None => weight,
         };
-        let last = Instant::now();
+        let retry_at = Instant::now() + RETRY_AFTER.max(elapsed * RETRY_FACTOR);
         self.stores
-            .insert(store_id, StoreFailures::InARow { count, last });
+            .insert(store_id, StoreFailures::InARow { count, retry_at });
     }
 
     pub fn record_success(&mut self, store_id: u64) {
@@ -53,8 +62,8 @@ impl FetchFailures {
     pub fn excludes(&self, store_id: u64, file: &str) -> bool {
         let excludes_store = match self.stores.get(&store_id) {
             Some(StoreFailures::Permanent) => true,
-            Some(StoreFailures::InARow { count, last }) => {
-                *count >= MAX_FAILURES && last.elapsed() < RETRY_AFTER
+            Some(StoreFailures::InARow { count, retry_at }) => {
+                *count >= MAX_FAILURES && Instant::now() < *retry_at
             }
             None => false,
         };
@@ -71,18 +80,28 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_store_is_excluded_after_three_failures_in_a_row_and_tried_again_later() {
         let mut failures = FetchFailures::default();
-        failures.record_failure(1, "a");
+        failures.record_failure(1, "a", Duration::ZERO);
         failures.record_success(1);
-        failures.record_failure(1, "b");
-        failures.record_failure(1, "c");
+        failures.record_failure(1, "b", Duration::ZERO);
+        failures.record_failure(1, "c", Duration::ZERO);
         assert!(!failures.excludes(1, "other"));
-        failures.record_failure(1, "d");
+        failures.record_failure(1, "d", Duration::ZERO);
         assert!(failures.excludes(1, "other") && !failures.excludes(2, "other"));
 
         advance(RETRY_AFTER).await;
         assert!(!failures.excludes(1, "other"));
-        failures.record_failure(1, "e");
+        failures.record_failure(1, "e", Duration::ZERO);
         assert!(failures.excludes(1, "other"), "one more failure is enough");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_store_that_hangs_is_excluded_at_once_and_for_longer() {
+        let mut failures = FetchFailures::default();
+        failures.record_failure(1, "a", Duration::from_secs(256));
+        advance(Duration::from_secs(2559)).await;
+        assert!(failures.excludes(1, "other"));
+        advance(Duration::from_secs(1)).await;
+        assert!(!failures.excludes(1, "other"));
     }
 
     #[test]
@@ -90,7 +109,7 @@ mod tests {
         let mut failures = FetchFailures::default();
         for _ in 0..MAX_FAILURES {
             assert!(!failures.excludes(1, "denied"));
-            failures.record_failure(1, "denied");
+            failures.record_failure(1, "denied", Duration::ZERO);
             failures.record_success(1);
         }
         assert!(failures.excludes(1, "denied") && !failures.excludes(1, "other"));
@@ -100,7 +119,7 @@ mod tests {
     async fn a_store_that_failed_the_probe_is_not_tried_again() {
         let mut failures = FetchFailures::default();
         failures.exclude_store(1);
-        failures.record_failure(1, "a");
+        failures.record_failure(1, "a", Duration::ZERO);
         advance(2 * RETRY_AFTER).await;
         assert!(failures.excludes(1, "other"));
     }

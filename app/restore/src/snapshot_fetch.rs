@@ -21,9 +21,10 @@ use pitr_proto::metapb;
 use pitr_restore_worker::base::Base;
 use pitr_restore_worker::target::TargetError;
 use tokio::sync::OnceCell;
+use tokio::time::Instant;
 
 use super::checks::region_of_each_store;
-use super::fetch_failures::FetchFailures;
+use super::fetch_failures::{FetchFailures, HUNG_AFTER};
 use super::stalls::{Stalls, is_disk_full};
 use super::store_access::{Probe, StoreAccess, sst_meta};
 
@@ -32,6 +33,9 @@ const FILES_AT_A_TIME: usize = 4;
 
 /// Smaller files are rewritten by the stores, which costs less than a request for their properties.
 const MIN_UNCHANGED_FILE_BYTES: u64 = 1 << 20;
+
+/// How a store with the partitioned engine refuses a download for a region that it lacks.
+const NO_REPLICA: &str = "not a replica of this store";
 
 /// A snapshot that the stores can be asked to fetch.
 pub struct SnapshotFetch<'a> {
@@ -123,7 +127,7 @@ impl<'a> SnapshotFetch<'a> {
     ) -> Result<Option<String>, Failure> {
         let with_replicas = region_of_each_store(self.cluster, ranges).await?;
         let mut regions = with_replicas.clone();
-        // A store does not look up the region of a download.
+        // Only the experimental partitioned engine looks up the region of a download.
         if let Some(region) = with_replicas.values().next() {
             for store in self.cluster.tikv_stores().await? {
                 regions.entry(store.id).or_insert_with(|| region.clone());
@@ -133,6 +137,7 @@ impl<'a> SnapshotFetch<'a> {
         let mut refusals = self.access.refusals(&self.import, regions, probe).await;
         let refusal = with_replicas.keys().find_map(|id| refusals.remove(id));
         if refusal.is_none() {
+            refusals.retain(|_, why| !why.contains(NO_REPLICA));
             for (store_id, why) in refusals {
                 self.failures.lock().exclude_store(store_id);
                 self.warn_of_uploads(store_id, &why);
@@ -155,7 +160,7 @@ impl<'a> SnapshotFetch<'a> {
     fn warn_of_uploads(&self, store_id: u64, why: &str) {
         let subject = format!("store {store_id} cannot fetch the snapshot");
         let warning = format!(
-            "{subject} ({why}): its files are uploaded instead, which is slower. To avoid that, give the store access to the storage"
+            "{subject} ({why}): its files are uploaded instead, which is slow. Give the store access to the storage, or use `--send-snapshot`"
         );
         self.stalls.warn_once(subject, warning);
     }
@@ -270,6 +275,7 @@ impl<'a> SnapshotFetch<'a> {
         file: &File,
         request: DownloadRequest,
     ) -> Result<Option<Range>, TargetError> {
+        let began = Instant::now();
         let error = match self.import.download(store_id, request).await {
             Ok(range) => {
                 self.failures.lock().record_success(store_id);
@@ -279,9 +285,14 @@ impl<'a> SnapshotFetch<'a> {
         };
         let mut refusal = self.access.refused(&error);
         // An upload does not help a store that is down or full.
-        if matches!(error, ImportError::NotFetched { .. }) && !is_disk_full(&refusal.message) {
+        let cannot_fetch = match error {
+            ImportError::NotFetched { .. } => !is_disk_full(&refusal.message),
+            ImportError::Call { .. } => began.elapsed() >= HUNG_AFTER,
+            _ => false,
+        };
+        if cannot_fetch {
             let mut failures = self.failures.lock();
-            failures.record_failure(store_id, &file.name);
+            failures.record_failure(store_id, &file.name, began.elapsed());
             if failures.excludes(store_id, &file.name) {
                 self.warn_of_uploads(store_id, &refusal.message);
                 refusal.class = Class::Refresh;

@@ -181,12 +181,7 @@ impl Stalls {
             warn(Some(*id), UNREACHABLE, why, STORE_DOWN_REMEDY);
         }
         if unreachable.is_empty() {
-            warn(
-                named,
-                "keeps failing requests",
-                error,
-                "check its log and its load",
-            );
+            warn(named, "keeps failing requests", error, remedy_for(error));
         }
     }
 
@@ -214,6 +209,14 @@ impl Stalls {
     }
 }
 
+fn remedy_for(error: &str) -> &'static str {
+    if error.contains("could not fetch a file") || error.contains("Download") {
+        "check its log and its access to the storage; with `--send-snapshot` and without `--staging`, it needs none"
+    } else {
+        "check its log and its load"
+    }
+}
+
 /// Only errors of a store count: the staging storage can be full too.
 pub(super) fn is_disk_full(error: &str) -> bool {
     let message = error.to_ascii_lowercase();
@@ -236,6 +239,7 @@ mod tests {
     use std::cell::Cell;
 
     use futures::future::join_all;
+    use pitr_cluster::import::ImportError;
     use tokio::net::TcpSocket;
 
     use super::*;
@@ -292,6 +296,27 @@ mod tests {
         assert!(!is_disk_full(
             "cannot write /staging/1.sst: No space left on device"
         ));
+    }
+
+    #[test]
+    fn a_store_that_cannot_download_is_not_called_overloaded() {
+        let not_fetched = ImportError::NotFetched {
+            store_id: 4,
+            text: "403".to_owned(),
+        };
+        let hung = ImportError::Call {
+            call: "Download",
+            store_id: 4,
+            text: "no answer in time".to_owned(),
+            class: Class::Retry,
+        };
+        for error in [not_fetched, hung] {
+            assert!(
+                remedy_for(&error.to_string()).contains("--staging"),
+                "{error}"
+            );
+        }
+        assert!(remedy_for("Upload on store 4: server is busy").contains("load"));
     }
 
     #[test]

@@ -8,6 +8,7 @@ use futures::future::join_all;
 use pitr_cluster::import::{ImportClient, ImportError};
 use pitr_failure::{Code, Failure, chain};
 use pitr_format::cipher::DataKey;
+use pitr_format::sha256::Sha256;
 use pitr_format::{Cf, Ts};
 use pitr_foundation::StorageUrl;
 use pitr_proto::backup::{CipherInfo, StorageBackend};
@@ -32,7 +33,7 @@ pub struct StoreAccess {
     cipher: Option<CipherInfo>,
     /// Lets a store reuse its client, and so its credentials. A store ignores the storage of a request whose ID it knows, so it is never
     /// reused for another run or storage.
-    cache_id: Uuid,
+    cache_id: String,
 }
 
 /// An object that every store should be able to read.
@@ -63,7 +64,7 @@ impl StoreAccess {
             location: Location::from_backend(&backend)?,
             backend,
             cipher: cipher.map(DataKey::info),
-            cache_id: Uuid::new_v4(),
+            cache_id: Uuid::new_v4().to_string(),
         })
     }
 
@@ -92,8 +93,18 @@ impl StoreAccess {
         )
     }
 
-    /// Reads the result of [`StoreAccess::encode`]. No credentials of this process are added.
-    pub(super) fn decode(backend: &[u8], cipher: Option<&[u8]>) -> Result<Self, Failure> {
+    /// Reads the result of [`StoreAccess::encode`]. No credentials of this process are added. `run` is the same for all workers of a restore.
+    pub(super) fn decode(
+        backend: &[u8],
+        cipher: Option<&[u8]>,
+        run: &str,
+    ) -> Result<Self, Failure> {
+        // A store opens several clients for each ID, so the workers share one. It changes with the credentials.
+        let mut digest = Sha256::new();
+        digest.update(run.as_bytes());
+        digest.update(backend);
+        let cache_id = hex::encode(&digest.finalize()[..16]);
+
         let invalid = |error| Failure::from_error(Code::BadStorageUrl, &error);
         let backend = StorageBackend::decode(backend).map_err(invalid)?;
         Ok(StoreAccess {
@@ -103,7 +114,7 @@ impl StoreAccess {
                 .map(CipherInfo::decode)
                 .transpose()
                 .map_err(invalid)?,
-            cache_id: Uuid::new_v4(),
+            cache_id,
         })
     }
 
@@ -144,14 +155,14 @@ impl StoreAccess {
             sst: Some(meta),
             name: name.to_owned(),
             storage_backend: Some(self.backend.clone()),
-            storage_cache_id: self.cache_id.to_string(),
+            storage_cache_id: self.cache_id.clone(),
             cipher_info: self.cipher.clone(),
             rewrite_rule: Some(RewriteRule::default()),
             ..DownloadRequest::default()
         }
     }
 
-    /// The stores that cannot read an object, and why. `regions` has a region to name for each store. No store retains anything of it.
+    /// The stores that cannot read an object, and why. `regions` has a region to name for each store.
     pub(super) async fn refusals(
         &self,
         import: &ImportClient,

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 
-use pitr_env::back_off_as_asked;
+use pitr_env::{back_off, back_off_as_asked};
 use pitr_format::{Cf, Class, EncodedRange};
 use pitr_proto::backup::File;
 use tokio::sync::{Mutex, Semaphore};
@@ -16,7 +16,11 @@ use super::{Progress, RestoreError, RestoreOptions};
 use crate::base::Base;
 use crate::partition::keys_of;
 use crate::regions;
+use crate::sst::SstFile;
 use crate::target::{Target, TargetError, TargetRegion};
+
+/// About half a minute, after which a refusal of the storage or a missing file is reported.
+const MAX_READ_ATTEMPTS: u32 = 18;
 
 /// The files of one partition.
 pub(super) struct Fetching<'a> {
@@ -43,34 +47,36 @@ struct RegionFiles<'a> {
 }
 
 impl<'a> Fetching<'a> {
-    /// Has the target check the files without writing them. Only damage is an error: [`Fetching::run`] retries everything else.
+    /// Checks the files without writing them. Only damage is an error: [`Fetching::run`] retries everything else.
     pub async fn prefetch(&self, ranges: &[EncodedRange]) -> Result<(), RestoreError> {
-        self.prefetch_unchecked(ranges, &mut BTreeSet::new()).await
+        let mut checked = BTreeSet::new();
+        let to_upload = self.prefetch_unchecked(ranges, &mut checked).await?;
+        self.check_unread(&to_upload, &mut checked).await
     }
 
+    /// Has the target check what it fetches. Returns the other files.
     async fn prefetch_unchecked(
         &self,
         ranges: &[EncodedRange],
         checked: &mut BTreeSet<&'a str>,
-    ) -> Result<(), RestoreError> {
+    ) -> Result<Vec<&'a File>, RestoreError> {
+        let mut to_upload = Vec::new();
         for range in ranges {
             for part in self.by_region(range).await? {
                 if !self.needs_upload(&part) {
                     let fetched =
                         self.target
                             .prefetch(&part.region, &part.keys, self.snapshot, &part.files);
-                    match fetched.await {
-                        Ok(()) => continue,
-                        Err(error) => self.check_refused(&error, &part.files, checked).await?,
+                    if let Err(error) = fetched.await {
+                        self.check_refused(&error, &part.files, checked).await?;
                     }
                 }
-                // No store will check them before the first write.
                 if self.needs_upload(&part) {
-                    self.check_unread(&part.files, checked).await?;
+                    to_upload.extend(part.files);
                 }
             }
         }
-        Ok(())
+        Ok(to_upload)
     }
 
     /// Makes the target take what the files have of these ranges, region by region. Regions that change are asked for again.
@@ -128,8 +134,7 @@ impl<'a> Fetching<'a> {
         files.sort_by_key(|file| Cf::parse(&file.cf) != Some(Cf::Default));
         for file in files {
             let _turn = self.uploading.acquire().await;
-            let copy = copy_keys(self.snapshot, file, &part.keys, self.options, self.dir);
-            let Some(copy) = copy.await? else {
+            let Some(copy) = self.copy_keys(file, &part.keys).await? else {
                 continue;
             };
             self.progress.touch_target();
@@ -142,6 +147,28 @@ impl<'a> Fetching<'a> {
             }
         }
         Ok(Ok(()))
+    }
+
+    /// The fault that the stores met may be one of the storage, and last a little longer.
+    async fn copy_keys(
+        &self,
+        file: &File,
+        keys: &EncodedRange,
+    ) -> Result<Option<SstFile>, RestoreError> {
+        let attempts = self.options.attempts.min(MAX_READ_ATTEMPTS);
+        let mut attempt = 1;
+        loop {
+            match copy_keys(self.snapshot, file, keys, self.options, self.dir).await {
+                Err(error @ (RestoreError::Storage(_) | RestoreError::Damage(_)))
+                    if attempt < attempts =>
+                {
+                    tracing::debug!(target: "restore_retries", attempt, %error, "reading a file of the snapshot again");
+                }
+                result => return result,
+            }
+            back_off(self.options.env.clock.as_ref(), attempt).await;
+            attempt += 1;
+        }
     }
 
     async fn by_region(&self, range: &EncodedRange) -> Result<Vec<RegionFiles<'a>>, RestoreError> {

@@ -7,7 +7,7 @@ use pitr_env::Random;
 use pitr_format::{Cf, EncodedRange};
 use pitr_proto::backup::File;
 
-use super::base_files::read_file;
+use super::base_files::{read_file, scratch_of};
 use super::{RestoreError, RestoreOptions};
 use crate::base::Base;
 use crate::cut::CutError;
@@ -28,15 +28,23 @@ pub(super) async fn copy_keys(
 ) -> Result<Option<SstFile>, RestoreError> {
     let (factory, random) = (Arc::clone(&options.sst), Arc::clone(&options.env.random));
     let (keys, copy_dir) = (keys.clone(), dir.to_owned());
-    let copied = read_file(snapshot, file, options, dir, move |table, cf| {
-        let copy = Selected {
-            factory: factory.as_ref(),
-            random: random.as_ref(),
-            dir: &copy_dir,
-            keys: &keys,
-        };
-        copy.write(table, cf).map(Ok)
-    });
+    // A failed download leaves its file, and may be repeated.
+    let downloads = scratch_of(options)?;
+    let copied = read_file(
+        snapshot,
+        file,
+        options,
+        downloads.path(),
+        move |table, cf| {
+            let copy = Selected {
+                factory: factory.as_ref(),
+                random: random.as_ref(),
+                dir: &copy_dir,
+                keys: &keys,
+            };
+            copy.write(table, cf).map(Ok)
+        },
+    );
     Ok(copied.await?.map_err(CutError::Sst)?)
 }
 

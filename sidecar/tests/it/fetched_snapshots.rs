@@ -94,10 +94,11 @@ fn a_snapshot_that_the_stores_cannot_read_is_sent_to_them() {
 fn a_file_that_a_store_cannot_fetch_after_the_probe_is_uploaded() {
     let changed = Changed::new();
     let bucket = Bucket::of(changed.base.dir());
-    // The probe is for a file of write records. The restore reads the values once, and then the store tries three times.
-    bucket.fail_some("GET", "default.sst", 403, 1..4);
+    // The probe is for a file of write records. The restore reads the values once, and then the store tries three times. The fault
+    // also outlasts the first two reads for the upload.
+    bucket.fail_some("GET", "default.sst", 403, 1..6);
     let (_, ran) = changed.restore(&bucket, &[]);
-    assert_eq!(bucket.count("GET", "default.sst"), 5);
+    assert_eq!(bucket.count("GET", "default.sst"), 7);
     let warnings = ran.stderr.matches("its files are uploaded instead");
     assert_eq!(warnings.count(), 1, "{}", ran.stderr);
 }

@@ -167,7 +167,11 @@ impl Session<'_> {
         let (begun, partitions) = ledger::unfinished(&self.host.cluster).await?;
         let registration =
             Registration::join(&self.host.cluster, &begun, &start.registration).await?;
-        let access = StoreAccess::decode(&start.backend, start.snapshot_cipher.as_deref())?;
+        let access = StoreAccess::decode(
+            &start.backend,
+            start.snapshot_cipher.as_deref(),
+            &start.registration,
+        )?;
         let storage = StorageWatchdog::new((self.host.open_archive)(access.backend())?);
         let joined = Joined {
             begun,
