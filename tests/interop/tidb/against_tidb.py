@@ -19,9 +19,9 @@ from interop.tikv.against_tikv import WithTikv
 
 
 class SqlData(WithTikv):
-    def run_workload(self, has_sidecar: bool) -> None:
+    def run_workload(self, has_sidecar: bool, *serve_flags: str) -> None:
         program("tidb"), program("br")
-        self.guide = guide = Guide(self.place, has_sidecar)
+        self.guide = guide = Guide(self.place, has_sidecar, *serve_flags)
         guide.source.sql(TABLES.format(db=DATABASES[0]))
         guide.run("br backup full", DATE="first")
         say("the full backup is complete")
@@ -103,6 +103,12 @@ class SqlData(WithTikv):
         (steps,) = re.findall(r"```sql\n(.*?)```", TEXT, re.S)
         target.start_tidb().sql(steps.replace("YYYYMMDD-hh:mm:ss", time).replace("DB.TABLE", "shop_old.indexed"))
         self.assert_restored(target, expected)
+
+    def test_a_log_of_tikv_whose_flushes_were_requested(self) -> None:
+        self.run_workload(False, "--set", "log-backup.max-flush-interval=auto")
+        self.assertIn('"interval_seconds": 5, "requested": true', json.dumps(self.guide.status()))
+        self.guide.lose_source()
+        self.restore_by_br(TidbCluster(self.place, "by-br"), "first", *self.middle)
 
     def test_the_log_of_tikv_before_and_after_retention(self) -> None:
         self.run_workload(has_sidecar=False)
