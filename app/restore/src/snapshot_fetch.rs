@@ -329,8 +329,8 @@ impl<'a> SnapshotFetch<'a> {
 
     async fn can_rewrite(&self) -> Result<bool, TargetError> {
         let ask = async || {
-            let stores = self.cluster.tikv_stores().await;
-            let stores = stores.map_err(|error| TargetError::new(error.class(), chain(&error)))?;
+            let listed = self.cluster.tikv_stores().await;
+            let stores = listed.map_err(|error| TargetError::new(error.class(), chain(&error)))?;
             let ignores = |store: &metapb::Store| NO_DOWNLOAD_REWRITE.affects(&store.version);
             Ok(!stores.iter().any(ignores))
         };
