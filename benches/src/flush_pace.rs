@@ -179,7 +179,9 @@ impl Origin {
 
     /// Opens the archive, proves that it is complete, and reads all records.
     async fn restore(&self, storage: SharedStorage, at: Ts, dir: &Path) -> Result<ScanDigest> {
-        let timeline = Timeline::open(storage, Env::default()).await?;
+        let mut timeline = Timeline::open(storage, Env::default()).await?;
+        // As in `restore point`: the slices of a week do not fit into memory.
+        timeline.temp_dir = Some(dir.to_owned());
         let state = LogSource::at(timeline, When::at(at)).open().await?;
         if state.base.as_ref().map(|base| base.ts) != Some(self.snapshot) {
             return Err("the restore does not begin with the snapshot".into());
