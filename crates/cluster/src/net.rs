@@ -38,11 +38,15 @@ impl AddressError {
     }
 }
 
-/// A storage URL that is given as an address by mistake has credentials in its query.
-fn without_query(address: &str) -> String {
-    match address.split_once('?') {
-        Some((place, _)) => format!("{place}?…"),
-        None => address.to_owned(),
+/// A storage URL that is given as an address by mistake has credentials in its query, or before its host.
+fn without_credentials(address: &str) -> String {
+    let (place, query) = address
+        .split_once('?')
+        .map_or((address, ""), |(place, _)| (place, "?…"));
+    let (scheme, rest) = place.split_at(place.find("://").map_or(0, |at| at + 3));
+    match rest.rsplit_once('@') {
+        Some((_, host)) => format!("{scheme}redacted@{host}{query}"),
+        None => format!("{place}{query}"),
     }
 }
 
@@ -50,7 +54,7 @@ fn without_query(address: &str) -> String {
 /// where there are certificates. PD reports URLs, stores report bare addresses.
 pub fn normalize(security: &Security, address: &str) -> Result<String, AddressError> {
     let refuse = |reason: &str| AddressError {
-        address: without_query(address),
+        address: without_credentials(address),
         reason: reason.to_owned(),
     };
     let trimmed = address.trim();

@@ -216,7 +216,7 @@ fn a_group_of_verbs_alone_is_no_verb() {
 
 #[test]
 fn a_misplaced_storage_url_is_quoted_without_its_credentials() {
-    const URL: &str = "s3://bucket/p?access-key=canary1&secret-access-key=canary2";
+    const URL: &str = "s3://id:canary0@bucket/p?access-key=canary1&secret-access-key=canary2";
     for line in [
         "serve URL",
         "status URL --json",
