@@ -90,22 +90,8 @@ class Azurite(StorageServer):
         return {"AZURE_STORAGE_ACCOUNT": self.ACCOUNT, "AZURE_STORAGE_SAS_TOKEN": urllib.parse.urlencode(token)}
 
 
-class Minio(StorageServer):
-    """S3."""
-
-    NAME, GREETING = "minio", ("GET", "/minio/health/cluster")
-    KEY = "miniotestkey"
-
-    def command(self):
-        drive = self.place.path("minio-drive")
-        # MinIO takes a folder of its drive for a bucket.
-        (drive / self.BUCKET).mkdir(parents=True, exist_ok=True)
-        environment = {
-            "MINIO_ROOT_USER": self.KEY, "MINIO_ROOT_PASSWORD": self.KEY,
-            "MINIO_BROWSER": "off", "MINIO_UPDATE": "off", "MINIO_CI_CD": "1",
-        }
-        variables = (f"{k}={v}" for k, v in environment.items())
-        return "env", *variables, self.program, "server", "--address", self.addr, drive
+class S3Server(StorageServer):
+    """`KEY` is both the access key and the secret key of its owner."""
 
     def url(self, prefix):
         return f"{self.url_without_keys(prefix)}&access-key={self.KEY}&secret-access-key={self.KEY}"
@@ -129,6 +115,29 @@ class Minio(StorageServer):
         url = f"http://{self.addr}{path}?{query}"
         with urllib.request.urlopen(urllib.request.Request(url, body, headers, method=method), timeout=ANSWER_SECONDS) as answer:
             return answer.read().decode()
+
+    def read_all(self, prefix):
+        """The text objects whose names begin with the prefix, up to a thousand."""
+        listed = self.send("s3", "GET", f"/{self.BUCKET}", f"list-type=2&prefix={urllib.parse.quote(prefix, safe='')}", b"")
+        return [self.send("s3", "GET", f"/{self.BUCKET}/{name}", "", b"").encode() for name in re.findall("<Key>(.*?)</Key>", listed)]
+
+
+class Minio(S3Server):
+    """The S3 server of most tests."""
+
+    NAME, GREETING = "minio", ("GET", "/minio/health/cluster")
+    KEY = "miniotestkey"
+
+    def command(self):
+        drive = self.place.path("minio-drive")
+        # MinIO takes a folder of its drive for a bucket.
+        (drive / self.BUCKET).mkdir(parents=True, exist_ok=True)
+        environment = {
+            "MINIO_ROOT_USER": self.KEY, "MINIO_ROOT_PASSWORD": self.KEY,
+            "MINIO_BROWSER": "off", "MINIO_UPDATE": "off", "MINIO_CI_CD": "1",
+        }
+        variables = (f"{k}={v}" for k, v in environment.items())
+        return "env", *variables, self.program, "server", "--address", self.addr, drive
 
     def keep_deleted(self, kept=True):
         """From now on, what is deleted from the bucket is only hidden; or it is gone again."""
