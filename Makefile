@@ -103,8 +103,9 @@ soak: build embedded
 	PITR_LIFECYCLE_SEEDS=$${PITR_LIFECYCLE_SEEDS:-0..100000} cargo test --locked --release -p pitr-lifecycle --test sequences -- seeds_hold --nocapture
 	first=$$(date +%s); PITR_LIFECYCLE_YEARS=$${PITR_LIFECYCLE_YEARS:-$$first..$$((first + 20))} cargo test --locked --release -p pitr-lifecycle --test sequences -- whole_years --nocapture
 	PITR_LIFECYCLE_STATES=$${PITR_LIFECYCLE_STATES:-0..20} cargo test --locked --release -p pitr-lifecycle --test sequences -- random_seven_years --nocapture
-	scripts/interop build pd minio rsync
+	scripts/interop build pd minio ceph seaweedfs rsync
 	PITR_ROUNDS=$${PITR_ROUNDS:-20} $(TESTS) interop --peer pd --time-factor 20
+	PITR_STORAGE_MINUTES=$${PITR_STORAGE_MINUTES:-15} $(TESTS) interop --only LifeCycleOn LifeCycleOfTikv
 	PITR_INSTALL=1 $(TESTS) interop --only Install
 	PITR_JUICEFS_SEEDS=$${PITR_JUICEFS_SEEDS:-0..200} $(TESTS) interop --only RandomTrees --time-factor 50
 	PITR_ACCIDENT_SEEDS=$${PITR_ACCIDENT_SEEDS:-0..40} $(TESTS) interop --only Accidents. --time-factor 20
