@@ -43,8 +43,8 @@ def kind_of(key: str) -> str:
 class CountingBucket(http.server.ThreadingHTTPServer):
     request_queue_size = 256
 
-    def __init__(self) -> None:
-        super().__init__(("127.0.0.1", 0), Handler)
+    def __init__(self, handler: "type[Handler] | None" = None) -> None:
+        super().__init__(("127.0.0.1", 0), handler or Handler)
         self.url = f"s3://bucket/archive?endpoint=http://127.0.0.1:{self.server_port}&region=us-east-1&access-key=dummy&secret-access-key=dummy"
         self.lock = threading.Lock()
         self.objects: dict[str, Object] = {}
@@ -125,9 +125,12 @@ class Handler(http.server.BaseHTTPRequestHandler):
         with contextlib.suppress(ConnectionError):
             super().handle()
 
+    def key_in(self, path: str) -> str:
+        return path[1:].partition("/")[2]
+
     def serve(self) -> None:
         bucket, url = self.server, urllib.parse.urlsplit(self.path)
-        key = urllib.parse.unquote(url.path[1:].partition("/")[2])
+        key = urllib.parse.unquote(self.key_in(url.path))
         length = int(self.headers.get("content-length", 0))
         body = self.rfile.read(length)
         if len(body) < length:
@@ -192,11 +195,16 @@ class Handler(http.server.BaseHTTPRequestHandler):
         # The settings of the bucket.
         return error(403, "AccessDenied")
 
-    def put(self, key: str, data: bytes) -> Response:
-        current = self.server.objects.get(key)
+    def check_conditions(self, current: Object | None) -> Response | None:
+        """The refusal of a write whose condition does not hold."""
         etag = current.etag if current else None
         if (current and "if-none-match" in self.headers) or self.headers.get("if-match", etag) != etag:
             return error(412, "PreconditionFailed")
+        return None
+
+    def put(self, key: str, data: bytes) -> Response:
+        if refusal := self.check_conditions(self.server.objects.get(key)):
+            return refusal
         if self.server.refuses_snapshots and key.startswith("archive/bases/") and key.endswith(".sst"):
             return error(403, "AccessDenied")
         if self.server.refuses_writes:
@@ -218,8 +226,11 @@ class Handler(http.server.BaseHTTPRequestHandler):
             return error(416, "InvalidRange")
         return Response(206, stored.data[start:end], headers | {"content-range": f"bytes {start}-{end - 1}/{size}"})
 
+    def listed_objects(self) -> dict[str, Object]:
+        return self.server.objects
+
     def list_objects(self, query: dict[str, str]) -> Response:
-        objects, prefix = self.server.objects, query.get("prefix", "")
+        objects, prefix = self.listed_objects(), query.get("prefix", "")
         after = query.get("continuation-token") or query.get("start-after", "")
         limit = min(PAGE_KEYS, int(query.get("max-keys", PAGE_KEYS)))
         entries: list[str] = []

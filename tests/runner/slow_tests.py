@@ -42,6 +42,7 @@ SLOW = (
     "sidecar spread_restores::",
     "sidecar standby::",
     "sidecar stores::",
+    "test_stand_in_buckets ",
     # A daemon runs until its real timeouts expire.
     "sidecar foreign_restores::",
     "sidecar missed_events::",
