@@ -70,7 +70,9 @@ class ServerWithoutBucket(S3Server):
         try:
             if f"<Name>{self.BUCKET}</Name>" not in self.send("s3", "GET", "/", "", b""):
                 self.send("s3", "PUT", f"/{self.BUCKET}", "", b"", {"Content-Type": ""})
-            self.send("s3", "PUT", f"/{self.BUCKET}/ready", "", b"ready", {"Content-Type": "text/plain"})
+            # On a new SeaweedFS, the second write waits about 20 s for more volumes.
+            for _ in range(2):
+                self.send("s3", "PUT", f"/{self.BUCKET}/ready", "", b"ready", {"Content-Type": "text/plain"})
         except OSError:
             return False
         return True
