@@ -27,7 +27,7 @@ Continuously backs up a TiKV cluster to a directory or a bucket, and restores
 it into a new cluster as of any chosen second. Works with or without TiDB.
 
 %install
-mkdir -p %{buildroot}/usr %{buildroot}/etc
+mkdir -p %{buildroot}/usr %{buildroot}/etc %{buildroot}/var/lib/tikv-pitr
 cd %{buildroot}
 tar -xf "%{archive}" -C usr --strip-components=1
 mv usr/share/doc/tikv-pitr/examples etc/tikv-pitr
@@ -65,6 +65,8 @@ fi
 /usr/share/tikv-pitr
 %doc /usr/share/doc/tikv-pitr
 %doc /usr/share/man/man1/*
+# systemd 219 ignores StateDirectory.
+%dir %attr(2770, tikv-pitr, tikv-pitr) /var/lib/tikv-pitr
 %dir %attr(0750, root, tikv-pitr) /etc/tikv-pitr
 %config(noreplace) /etc/tikv-pitr/tikv-pitr.toml
 %config(noreplace) %attr(0600, root, root) /etc/tikv-pitr/credentials.env

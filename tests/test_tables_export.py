@@ -1,7 +1,9 @@
 """`tables export` on a recorded archive of a real TiDB: values that need care, and damaged objects."""
 
 import json
+import os
 import pathlib
+import stat
 import subprocess
 import tarfile
 import tempfile
@@ -47,6 +49,14 @@ class Export(Recorded):
         code, messages, _ = self.export("ddl_drop_table.t")
         self.assertEqual(code, 0, messages)
         self.assertNotIn("unregistered import", messages)
+
+    def test_accounts_are_private_and_other_tables_follow_the_umask(self) -> None:
+        self.addCleanup(os.umask, os.umask(0o022))
+        for name, modes in ("mysql.user", {0o700, 0o600}), ("shop.orders", {0o755, 0o644}):
+            code, messages, _ = self.export(name)
+            self.assertEqual(code, 0, messages)
+            to = self.folder / f"export-{self.runs}"
+            self.assertEqual({stat.S_IMODE(path.stat().st_mode) for path in (to, *to.iterdir())}, modes, name)
 
     def test_json_values_that_lose_their_types_are_reported(self) -> None:
         code, messages, _ = self.export("types.documents")

@@ -73,6 +73,7 @@ impl Damage {
     pub fn from_read(object: &str, error: StorageError) -> Result<Damage, StorageError> {
         match error.kind {
             StorageErrorKind::NotFound => Ok(Damage::new(object, "the object is missing")),
+            _ if error.is_oversized() => Ok(Damage::new(object, error.detail)),
             StorageErrorKind::OutOfRange => {
                 let what = format!("the object is truncated: {}", error.detail);
                 Ok(Damage::new(object, what))

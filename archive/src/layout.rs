@@ -82,7 +82,7 @@ pub const OBJECTS: &[ObjectType] = objects! {
     "tikv-pitr/cost.json", "cost", Other, No, No, "The last measurement of the archive's size";
     "tikv-pitr/pinned.json", "pinned", Other, No, No, "What pins made the last truncation retain";
     "tikv-pitr/lock-probe.txt", "probe", Lock, No, No, "Tests the conditional writes of the storage";
-    "tikv-pitr/speed-test-*", "speed-test", SpeedTest, No, No, "A temporary object of `speed-test`";
+    "tikv-pitr/speed-test-*", "speed-test", SpeedTest, No, No, "A temporary object of `speed-test`, or of a probe of the storage";
 };
 
 /// Returns the type of an object; `None` if it belongs to no archive.

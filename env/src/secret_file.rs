@@ -1,4 +1,4 @@
-//! Reads keys, certificates and credentials from files that may be pipes, such as `/dev/stdin` or `<(command)`.
+//! Reads keys, certificates, credentials and settings from files that may be pipes, such as `/dev/stdin` or `<(command)`.
 //!
 //! A regular file is read each time, so that a replacement takes effect. A pipe delivers its content only once, so that is cached for the
 //! life of the process.
@@ -66,9 +66,18 @@ fn read_with(
 }
 
 fn read_bounded(source: impl Read) -> io::Result<Vec<u8>> {
+    read_at_most(source, MAX_LEN)
+}
+
+/// Reads to the end, and fails as soon as there are more than `limit` bytes.
+pub fn read_at_most(source: impl Read, limit: u64) -> io::Result<Vec<u8>> {
     let mut content = Vec::new();
-    if source.take(MAX_LEN + 1).read_to_end(&mut content)? as u64 > MAX_LEN {
-        let reason = format!("longer than {MAX_LEN} bytes");
+    if source
+        .take(limit.saturating_add(1))
+        .read_to_end(&mut content)? as u64
+        > limit
+    {
+        let reason = format!("longer than {limit} bytes");
         return Err(io::Error::new(io::ErrorKind::FileTooLarge, reason));
     }
     Ok(content)

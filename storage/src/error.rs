@@ -28,7 +28,7 @@ pub enum StorageErrorKind {
     /// The name is none an archive may hold, or a directory stands where the object should.
     #[error("invalid object name")]
     InvalidPath,
-    /// The object ends before the wanted range does.
+    /// The object ends before the wanted range does, or exceeds its [size limit](crate::size_limit).
     #[error("the object is shorter than the wanted range")]
     OutOfRange,
     /// The device or a quota is full.
@@ -42,7 +42,7 @@ pub enum StorageErrorKind {
 /// A failed storage call. The message begins with the reason, because names of objects are long. `Clone`, so that one failure can
 /// be told to several waiters.
 #[derive(Clone, Debug, thiserror::Error)]
-#[error("{}{detail}: cannot {action} {} in {uri}", reason(*kind, action), shown(path))]
+#[error("{}{detail}: cannot {action} {} in {uri}", reason(*kind, action, detail), shown(path))]
 pub struct StorageError {
     /// What a caller may want to tell apart.
     pub kind: StorageErrorKind,
@@ -60,9 +60,15 @@ pub struct StorageError {
 const DECRYPT: &str = "decrypt";
 const NO_KEY: &str = "the archive is encrypted, and no key was specified";
 
-/// A key is not a property of the storage, so its errors do not blame that.
-fn reason(kind: StorageErrorKind, action: &str) -> String {
-    if action == DECRYPT {
+/// The detail of [`StorageError::is_unconditional`].
+pub(crate) const UNCONDITIONAL: &str =
+    "the storage rejects conditional writes, as Alibaba OSS does in a bucket with versioning";
+/// How the detail of [`StorageError::is_oversized`] begins.
+pub(crate) const OVERSIZED: &str = "the object is too large";
+
+/// Omits the kind where it would mislead. A key, for example, is not a property of the storage.
+fn reason(kind: StorageErrorKind, action: &str, detail: &str) -> String {
+    if action == DECRYPT || detail == UNCONDITIONAL || detail.starts_with(OVERSIZED) {
         String::new()
     } else {
         format!("{kind}: ")
@@ -147,6 +153,16 @@ impl StorageError {
     /// It has no kind of its own, because others match all of them.
     pub fn is_archived(&self) -> bool {
         self.detail.starts_with(ARCHIVED)
+    }
+
+    /// Whether `put_new` wrote nothing because the server supports no condition.
+    pub fn is_unconditional(&self) -> bool {
+        self.detail == UNCONDITIONAL
+    }
+
+    /// Whether the object exceeds its [size limit](crate::size_limit), and was not read.
+    pub fn is_oversized(&self) -> bool {
+        self.detail.starts_with(OVERSIZED)
     }
 
     /// Whether the object cannot be replaced or deleted because of a retention policy or a hold.

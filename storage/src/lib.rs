@@ -29,9 +29,12 @@ mod name;
 mod object_reader;
 mod payload;
 #[doc(hidden)]
+pub mod private_files;
+#[doc(hidden)]
 pub mod redact;
 mod refusal;
 mod shared_folder;
+mod size_limits;
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -46,6 +49,7 @@ pub use keys::{ArchiveKeys, SharedKeys, WriteKeys};
 pub use location::{Location, backend_of_url, open_backend, open_existing_url, open_url};
 pub use payload::{MAX_BUFFERED, MAX_PIECE, Payload, PayloadPart, Pieces, Segment};
 pub use shared_folder::create_directory;
+pub use size_limits::size_limit;
 
 /// The answer of every storage call.
 pub type Result<T> = std::result::Result<T, StorageError>;
@@ -83,7 +87,8 @@ pub trait Storage: Send + Sync {
     async fn put(&self, path: &str, data: Payload) -> Result<()>;
 
     /// Writes the object if none of that name exists, else [`StorageErrorKind::AlreadyExists`]
-    /// and the old object is untouched.
+    /// and the old object is untouched. If the server rejects every condition, this [fails](StorageError::is_unconditional), except
+    /// in an archive that has a `backup.lock`: there, the check and the write are two steps.
     async fn put_new(&self, path: &str, data: Payload) -> Result<()>;
 
     /// Replaces the object if it holds exactly `expected`, else [`StorageErrorKind::AlreadyExists`] and it stays
@@ -94,7 +99,7 @@ pub trait Storage: Send + Sync {
         Err(StorageError::no_replace(path, self.uri()))
     }
 
-    /// The whole object. Callers that do not trust its size ask [`Storage::head`] first.
+    /// The whole object, unless it exceeds its [`size_limit`].
     async fn get(&self, path: &str) -> Result<Bytes>;
 
     /// Exactly the bytes of `range`; [`StorageErrorKind::OutOfRange`] if the object ends earlier.

@@ -5,8 +5,8 @@
 //! |---|---|
 //! | `local:///abs/dir`, `file:///abs/dir`, `/abs/dir` | a directory of this machine |
 //! | `memory://NAME`, `memory://` | memory of this process; one storage a name |
-//! | `s3://BUCKET/PREFIX?…`, `gcs://`, `gs://`, `azure://`, `azblob://` | object stores, with BR's options: [`crate::cloud`] |
-//! | `hdfs://`, `ks3://`, `oss://` | known, refused |
+//! | `s3://BUCKET/PREFIX?…`, `oss://`, `ks3://`, `gcs://`, `gs://`, `azure://`, `azblob://` | object stores, with BR's options: [`crate::cloud`] |
+//! | `hdfs://` | known, refused |
 
 use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
@@ -24,9 +24,6 @@ use crate::{Result, SharedStorage, cloud};
 
 /// What a path must hide to be read back from a URL unchanged.
 pub(crate) const IN_PATH: &AsciiSet = &CONTROLS.add(b' ').add(b'"').add(b'%').add(b'?').add(b'#');
-
-/// Kinds of storage that archives of other tools may lie on.
-const NOT_IN_THIS_BUILD: [&str; 3] = ["hdfs", "ks3", "oss"];
 
 /// A place for an archive that this build can open.
 #[derive(Clone, Debug, PartialEq)]
@@ -67,7 +64,7 @@ impl Location {
                 invalid("a memory storage has a plain name: memory://NAME")
             }
             "memory" => Ok(Self::Memory(rest.to_owned())),
-            known if NOT_IN_THIS_BUILD.contains(&known) => not_in_this_build(known, context),
+            "hdfs" => not_in_this_build("hdfs", context),
             _ => invalid(
                 "unknown scheme; use local:///absolute/directory, s3://, gcs:// or azure://",
             ),
@@ -273,17 +270,14 @@ mod tests {
 
     #[test]
     fn storages_of_other_kinds_are_refused_without_showing_their_secrets() {
-        for scheme in NOT_IN_THIS_BUILD {
-            let url = format!("{scheme}://bucket/p?secret-access-key=canary42");
-            let error = Location::parse(&url).unwrap_err();
-            assert_eq!(error.kind, StorageErrorKind::InvalidConfig);
-            let text = format!("{error} {error:?}");
-            assert!(text.contains("not supported by this build"), "{text}");
-            assert!(
-                text.contains("bucket") && !text.contains("canary42"),
-                "{text}"
-            );
-        }
+        let error = Location::parse("hdfs://host/p?secret-access-key=canary42").unwrap_err();
+        assert_eq!(error.kind, StorageErrorKind::InvalidConfig);
+        let text = format!("{error} {error:?}");
+        assert!(text.contains("not supported by this build"), "{text}");
+        assert!(
+            text.contains("host") && !text.contains("canary42"),
+            "{text}"
+        );
         let hdfs = Hdfs {
             remote: "hdfs://canary42".into(),
         };

@@ -7,10 +7,15 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::TryStreamExt;
 use object_store::path::Path;
-use object_store::{GetOptions, GetRange, ObjectMeta, ObjectStore, ObjectStoreExt, UpdateVersion};
+use object_store::{
+    GetOptions, GetRange, GetResult, ObjectMeta, ObjectStore, ObjectStoreExt, UpdateVersion,
+};
 
-use crate::error::{Context, StorageErrorKind};
-use crate::{ObjectInfo, ObjectVersion, Result, name};
+use crate::error::{Context, OVERSIZED, StorageErrorKind};
+use crate::{ObjectInfo, ObjectVersion, Result, name, size_limit};
+
+/// Smaller objects are read without a test of the available memory.
+const UNCHECKED_BYTES: u64 = 64 << 20;
 
 fn is_final(error: &object_store::Error) -> bool {
     use object_store::Error as E;
@@ -40,6 +45,27 @@ pub(crate) fn version_of(meta: &ObjectMeta) -> String {
     format!("{written} {}", meta.e_tag.as_deref().unwrap_or_default())
 }
 
+/// Refuses an object that is too large before its content is received.
+async fn read_whole(answer: GetResult, context: Context<'_>) -> Result<Bytes> {
+    let size = answer.meta.size;
+    if let Some(limit) = size_limit(context.path).filter(|limit| size > *limit) {
+        let detail =
+            format!("{OVERSIZED}: it has {size} bytes, and the limit for its kind is {limit}");
+        return Err(context.fail(StorageErrorKind::OutOfRange, detail));
+    }
+    // A failed allocation in `object_store` would abort the process.
+    let capacity = usize::try_from(size).unwrap_or(usize::MAX);
+    if size > UNCHECKED_BYTES
+        && std::hint::black_box(&mut Vec::<u8>::new())
+            .try_reserve_exact(capacity)
+            .is_err()
+    {
+        let detail = format!("this process has no memory for {size} bytes");
+        return Err(context.fail(StorageErrorKind::Transient, detail));
+    }
+    answer.bytes().await.map_err(|e| context.object_store(&e))
+}
+
 /// The shared read half of a backend.
 pub(crate) struct ObjectReader {
     pub(crate) store: Arc<dyn ObjectStore>,
@@ -63,7 +89,7 @@ impl ObjectReader {
             .get(&location)
             .await
             .map_err(|e| context.object_store(&e))?;
-        answer.bytes().await.map_err(|e| context.object_store(&e))
+        read_whole(answer, context).await
     }
 
     /// The version of the object, if it holds exactly `expected`.
@@ -76,7 +102,7 @@ impl ObjectReader {
             e_tag: answer.meta.e_tag.clone(),
             version: answer.meta.version.clone(),
         };
-        let found = answer.bytes().await.map_err(|e| context.object_store(&e))?;
+        let found = read_whole(answer, context).await?;
         match found == expected {
             true => Ok(version),
             false => Err(context.fail(StorageErrorKind::AlreadyExists, "it was changed")),

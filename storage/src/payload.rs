@@ -146,6 +146,8 @@ pub struct Payload {
     segments: Arc<[PayloadPart]>,
     len: u64,
     permit: Option<Permit>,
+    #[cfg_attr(not(feature = "cloud"), allow(dead_code))]
+    is_in_parts: bool,
 }
 
 impl Payload {
@@ -161,6 +163,7 @@ impl Payload {
             segments: parts.into(),
             len,
             permit: None,
+            is_in_parts: false,
         }
     }
 
@@ -172,6 +175,21 @@ impl Payload {
             permit: Some(Permit(Arc::new(permitted))),
             ..self
         }
+    }
+
+    /// Makes `put` use a multipart upload whatever the size, in order to test it.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn in_parts(self) -> Self {
+        Self {
+            is_in_parts: true,
+            ..self
+        }
+    }
+
+    #[cfg(feature = "cloud")]
+    pub(crate) fn is_in_parts(&self) -> bool {
+        self.is_in_parts
     }
 
     /// To be asked right before the step that makes the object visible.

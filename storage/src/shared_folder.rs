@@ -10,7 +10,7 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown, lchown};
 use std::path::{Path, PathBuf};
 
 const SET_GROUP_ID: u32 = 0o2000;
-const STICKY: u32 = 0o1000;
+pub(crate) const STICKY: u32 = 0o1000;
 const GROUP_RIGHTS: u32 = 0o070;
 /// What a file can have of them.
 const GROUP_FILE_RIGHTS: u32 = 0o060;
@@ -78,6 +78,10 @@ pub(crate) fn share_file(folder: &Path, file: &File) {
 fn owner_for(created: &fs::Metadata, folder: &Path) -> Option<fs::Metadata> {
     let folder = fs::metadata(folder).ok()?;
     (created.uid() == 0 && folder.uid() != 0 && folder.mode() & STICKY == 0).then_some(folder)
+}
+
+pub(crate) fn is_shared(folder: &Path) -> bool {
+    shared_rights(folder) != 0
 }
 
 /// What the group of a folder may do in all that is below it; nothing if it is not shared.

@@ -35,6 +35,7 @@ class Packages(InFolder):
         run(*rpm, "--install", released(RPM))
         run(*rpm, "--verify", "tikv-pitr")
         self.assertEqual(run("chroot", root, "stat", "--format=%U:%G %a", "/etc/tikv-pitr"), "root:tikv-pitr 750\n")
+        self.assertEqual(run("chroot", root, "stat", "--format=%U:%G %a", "/var/lib/tikv-pitr"), "tikv-pitr:tikv-pitr 2770\n")
         self.assertEqual(stat.S_IMODE((root / "etc/tikv-pitr/credentials.env").stat().st_mode), 0o600)
         self.assertIn("ExecStart=/usr/bin/tikv-pitr ", (root / "usr/lib/systemd/system/tikv-pitr.service").read_text())
         self.use(root / "usr/bin/tikv-pitr")

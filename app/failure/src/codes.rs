@@ -259,7 +259,7 @@ codes! {
     }
     NoExclusiveWrites = 1206 => Conflict {
         title: "The storage does not support conditional writes",
-        cause: "The storage ignores `If-None-Match`: it overwrote an object that was to be created only if it did not exist.",
+        cause: "The storage ignores or rejects `If-None-Match`. Alibaba OSS and Tencent COS have a substitute, but only in a bucket that never had versioning.",
         effect: "Nothing was changed. Two tasks started in the same location would not detect each other, and their logs would be mixed.",
         action: "Use a storage that supports conditional writes. Or make sure that no other task ever uses this URL, and start the log with `tikv-pitr log start -u PD:2379 --task-name NAME -s URL --single-writer`."
     }
@@ -280,6 +280,12 @@ codes! {
         cause: "A retention policy, a hold or a missing permission forbids it, but each flush overwrites the checkpoint object of its store. On Google Cloud Storage, overwriting requires the delete permission.",
         effect: "No log can be started there. A running log still writes its log files, but its checkpoint does not advance.",
         action: "Remove the retention policy and protect the bucket with soft delete or versioning instead, or use another bucket."
+    }
+    StorageUnsuitable = 1210 => Conflict {
+        title: "The storage lacks a behavior that a log needs",
+        cause: "A probe found that reads or listings lag behind writes, or that ranges or multipart uploads do not work. A caching proxy can cause this.",
+        effect: "No new log can be started there. A running log continues, but its flushes, retention or restores may fail.",
+        action: "Connect to the storage without a caching proxy, upgrade the server, or use another storage."
     }
     TaskExists = 1301 => Conflict {
         title: "A task already exists",

@@ -20,6 +20,7 @@ pub fn code_of_storage(error: &StorageError) -> Code {
         return Code::OverwriteForbidden;
     }
     match error.kind {
+        _ if error.is_unconditional() => Code::NoExclusiveWrites,
         _ if error.is_no_key() => Code::UnsupportedArchive,
         StorageErrorKind::InvalidConfig if error.is_of_key() => Code::BadKeyFile,
         StorageErrorKind::NotFound => Code::ObjectNotFound,

@@ -6,8 +6,8 @@ use pitr_encryption::Keys;
 use pitr_failure::{Code, Failure};
 use pitr_proto::backup::{StorageBackend, StreamBackupTaskInfo, storage_backend::Backend};
 use pitr_storage::cloud::CloudAccess;
-pub use pitr_storage::if_exists;
 use pitr_storage::{Location, SharedStorage, StorageError};
+pub use pitr_storage::{if_exists, private_files};
 
 /// Opens the archive that a task names; `clouds` is how this process reaches one in a cloud. Nothing is written into a
 /// directory that is not the archive, because its disk is not mounted. It has no keys: see [`keys_of_task`].
@@ -17,6 +17,11 @@ pub fn open_task(
 ) -> Result<SharedStorage, StorageError> {
     let backend = info.storage.clone().unwrap_or_default();
     clouds.open_archive(&Location::from_backend(&backend)?)
+}
+
+/// Whether what is read from this storage belongs into [`private_files`], because it may have been decrypted.
+pub fn is_confidential(storage: &SharedStorage) -> bool {
+    storage.keys().is_some()
 }
 
 /// The keys that a task names, followed by the `own` ones of this process.

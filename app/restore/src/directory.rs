@@ -10,6 +10,7 @@ use std::time::Instant;
 
 use pitr_failure::{Advice, Code, Failure};
 use pitr_format::{EncodedRange, tidb_keys};
+use pitr_foundation::storage::{is_confidential, private_files};
 use pitr_foundation::{json, time};
 use pitr_restore_worker::Progress;
 use pitr_restore_worker::browse::versions_of;
@@ -96,6 +97,10 @@ async fn write(
 ) -> Result<RestoredDirectory, Failure> {
     let note = begin(directory, &Identity::of(plan, options.versions))?;
     let bad = |error: &dyn Display| Failure::of_path(Code::BadTargetDirectory, directory, error);
+    let is_private = is_confidential(&plan.storage);
+    if is_private {
+        private_files::restrict(directory).map_err(|error| bad(&error))?;
+    }
     let engine = Arc::new(RocksEngine::open(directory).map_err(|error| bad(&error))?);
     let target = EngineTarget::new(engine.clone(), plan.env.spawner.clone());
     let worker = plan.worker_options(options.temp_dir.clone());
@@ -121,6 +126,11 @@ async fn write(
     if Some(seen) != report.expected_scan.quick() {
         let what = "the contents of the directory differ from the archive";
         return Err(Failure::of_path(Code::TargetDiffers, directory, what));
+    }
+    if is_private {
+        // RocksDB must not create or delete files meanwhile.
+        drop(target);
+        private_files::restrict(directory).map_err(|error| bad(&error))?;
     }
     fs::remove_file(note).map_err(|error| bad(&error))?;
     if has_tidb {

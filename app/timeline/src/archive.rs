@@ -2,7 +2,6 @@
 //! begun. `log start` writes them as BR does (pingcap/tidb `br/pkg/task/stream.go`), `serve` and
 //! `log metadata` read them.
 
-use bytes::Bytes;
 use pitr_archive::Archive;
 use pitr_archive::open::ArchiveInfo;
 use pitr_env::SystemClock;
@@ -103,15 +102,23 @@ pub async fn refuse_lost_ranges(archive: &Archive) -> Result<(), Failure> {
         )))
 }
 
-/// Claims an empty storage: writes `backup.lock` unless an interrupted start of ours did.
-pub async fn claim(storage: &SharedStorage, locked: bool) -> Result<(), Failure> {
-    if locked {
-        return Ok(());
-    }
-    let text = Bytes::from_static(lock::TEXT.as_bytes());
+/// Claims an empty storage with `backup.lock`. A single writer needs no conditional write for that.
+pub async fn claim(storage: &SharedStorage, is_single_writer: bool) -> Result<(), Failure> {
+    let written = put_lock(storage, lock::TEXT, is_single_writer).await;
+    written.map_err(claimed)
+}
+
+/// Writes `backup.lock` unless it exists. With it, a storage without conditional writes accepts the other objects too.
+pub async fn put_lock(
+    storage: &SharedStorage,
+    text: &'static str,
+    is_single_writer: bool,
+) -> Result<(), StorageError> {
     match storage.put_new(object_name::BACKUP_LOCK, text.into()).await {
-        Ok(()) => Ok(()),
-        Err(error) => Err(claimed(error)),
+        Err(error) if error.is_unconditional() && is_single_writer => {
+            storage.put(object_name::BACKUP_LOCK, text.into()).await
+        }
+        written => written,
     }
 }
 

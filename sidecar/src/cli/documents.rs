@@ -230,11 +230,17 @@ mod tests {
             "# Objects of an archive\n\n<!-- Generated from archive/src/layout.rs. -->\n\n\
              `archive ls` shows these names. The first matching row applies, and `*` stands for any text. The last columns say whether \
              `archive copy` and `archive repair` transfer an object. \"Own\" means that the destination writes its own, and \"Partly\" that it gets those which it needs.\n\n\
-             | Path | Name | Content | Copied | Repaired |\n|---|---|---|---|---|\n",
+             An object above its limit counts as damaged, and is not read as a whole.\n\n\
+             | Path | Name | Content | Limit (MiB) | Copied | Repaired |\n|---|---|---|--:|---|---|\n",
         );
         for row in pitr_archive::layout::OBJECTS {
+            let example = row
+                .pattern
+                .replace("tr*ncate", "truncate")
+                .replace('*', "0");
+            let limit = pitr_storage::size_limit(&example).expect(row.pattern) >> 20;
             page += &format!(
-                "| `{}` | {} | {} | {:?} | {:?} |\n",
+                "| `{}` | {} | {} | {limit} | {:?} | {:?} |\n",
                 row.pattern, row.name, row.content, row.copied, row.repaired
             );
         }

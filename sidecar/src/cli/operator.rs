@@ -1,10 +1,12 @@
 //! `operator`: the Kubernetes operator, and what is applied to install it.
 
-use std::io::{IsTerminal, Read};
+use std::fs::File;
+use std::io::{self, IsTerminal, Read};
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use pitr_env::secret_file;
 use pitr_failure::{Code, Exit, Failure};
 use pitr_format::text;
 use pitr_operator::chart::ChartError;
@@ -15,6 +17,9 @@ use pitr_operator::{chart, import, install, run};
 use super::args::OutputArgs;
 use super::interrupt::Interrupt;
 use super::{Outcome, output};
+
+/// Admits tens of thousands of backup objects.
+const MAX_INPUT_BYTES: u64 = 64 << 20;
 
 /// Verbs of the operator.
 #[derive(Debug, clap::Subcommand)]
@@ -171,14 +176,17 @@ fn write_chart(args: &ChartArgs) -> Outcome {
     Ok(Exit::Ok)
 }
 
+fn read_input(input: impl Read) -> io::Result<Vec<u8>> {
+    secret_file::read_at_most(input, MAX_INPUT_BYTES)
+}
+
 fn convert(args: &ImportArgs) -> Outcome {
     let (read, place) = match &args.file {
-        Some(file) => (std::fs::read(file), file.display().to_string()),
-        None => {
-            let mut bytes = Vec::new();
-            let read = std::io::stdin().lock().read_to_end(&mut bytes);
-            (read.map(|_| bytes), "stdin".to_owned())
-        }
+        Some(file) => (
+            File::open(file).and_then(read_input),
+            file.display().to_string(),
+        ),
+        None => (read_input(io::stdin().lock()), "stdin".to_owned()),
     };
     let refuse = |what: String| Failure::new(Code::BadArguments, what).at(&place);
     let decoded = read.and_then(text::decode);

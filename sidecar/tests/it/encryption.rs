@@ -1,5 +1,6 @@
 //! Encrypted archives, from the first command to a restore.
 
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
@@ -277,6 +278,50 @@ pub fn log_for_a_while(cluster: &Cluster, archive: &Storage, flags: &[&str]) -> 
         .json();
     sidecar.stop();
     at
+}
+
+/// The rights of the group and of others, for a directory and anything below it.
+fn foreign_rights(dir: &Path) -> u32 {
+    let paths = files_below(dir).into_iter().chain([dir.to_owned()]);
+    paths.fold(0, |all, path| all | path.metadata().unwrap().mode() & 0o077)
+}
+
+#[test]
+fn only_what_was_decrypted_is_private() {
+    let (key, outputs) = (KeyFile::new(1), tempfile::tempdir().unwrap());
+    std::fs::create_dir(outputs.path().join("plain")).unwrap();
+    let usual = foreign_rights(&outputs.path().join("plain"));
+
+    let url = key.url();
+    for (flags, expected) in [(&["--master-key", &url][..], 0), (&[], usual)] {
+        let (cluster, archive) = (Cluster::start(), Storage::new());
+        Client::of(&cluster).put(b"older", b"1");
+        log_for_a_while(&cluster, &archive, flags);
+        let [engine, snapshot] =
+            ["db", "copy"].map(|name| outputs.path().join(format!("{name}-{}", flags.len())));
+
+        let to = format!("rocksdb:{}", engine.display());
+        let restored = on(&archive, &["restore", "point", "--to", &to], flags);
+        let to = snapshot.to_str().unwrap();
+        let exported = on(
+            &archive,
+            &["snapshot", "export", "--decrypt", "--to", to],
+            flags,
+        );
+
+        assert_eq!(
+            (restored.code, exported.code),
+            (0, 0),
+            "{}{}",
+            restored.stderr,
+            exported.stderr
+        );
+        assert_eq!(
+            [&engine, &snapshot].map(|dir| foreign_rights(dir)),
+            [expected; 2]
+        );
+        assert_eq!(foreign_rights(&archive.dir().join("v1")), usual);
+    }
 }
 
 #[test]

@@ -95,12 +95,18 @@ async fn own_services_are_answered_and_all_others_are_the_stores() {
 }
 
 #[test]
-fn a_sidecar_relays_only_for_a_store_that_names_it() {
-    for (peer_address, is_relay) in [("", false), ("front:2", false), ("front:1", true)] {
+fn a_sidecar_relays_only_on_request_or_for_a_store_that_names_it() {
+    for (peer_address, setting, is_relay) in [
+        ("", "", false),
+        ("front:2", "", false),
+        ("front:1", "", true),
+        ("", "relay = true", true),
+    ] {
         let cluster = Cluster::start_with(|config| {
             config.advertise_peer_addrs = vec![peer_address.to_owned()];
         });
-        let sidecar = Sidecar::start_with(&cluster, "advertise-log-backup-addr = \"127.0.0.1:1\"");
+        let lines = format!("advertise-log-backup-addr = \"127.0.0.1:1\"\n{setting}");
+        let sidecar = Sidecar::start_with(&cluster, &lines);
         let mut address = None;
         wait_until("the log backup service is up", || {
             let said = sidecar.said();

@@ -50,6 +50,7 @@ mod one_command;
 mod other_tools;
 mod outputs;
 mod over_http;
+mod oversized;
 mod parsing;
 mod past_queries;
 mod pasting;

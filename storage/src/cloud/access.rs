@@ -225,6 +225,14 @@ impl CloudAccess {
     }
 }
 
+/// Reads a token that the platform renews in a file.
+#[cfg(feature = "cloud")]
+pub(super) async fn read_token(file: &std::path::Path) -> std::io::Result<String> {
+    let file = file.to_owned();
+    let read = move || pitr_env::secret_file::read(&file).and_then(pitr_format::text::decode);
+    tokio::task::spawn_blocking(read).await?
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -59,7 +59,7 @@ impl Agent {
         match &self.token {
             None => Ok(None),
             Some(Token::Text(token)) => Ok(Some(Secret::new(token.reveal().trim().to_owned()))),
-            Some(Token::File(file)) => match tokio::fs::read_to_string(file).await {
+            Some(Token::File(file)) => match super::access::read_token(file).await {
                 Ok(token) => Ok(Some(Secret::new(token.trim().to_owned()))),
                 Err(error) => {
                     let why = format!("cannot read the token in {}: {error}", file.display());

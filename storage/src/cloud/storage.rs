@@ -4,24 +4,20 @@
 //!   a time: the store shows nothing of them before the last request, and a failed or cancelled
 //!   upload is aborted. What a killed process leaves is invisible; a life-cycle rule of the bucket
 //!   that ends unfinished uploads removes it.
-//! * `put_new` is one conditional request (`If-None-Match: *`, or the precondition of the cloud). Alibaba's
-//!   OSS answers "not implemented" and has a header of its own, which is used once it was seen to hold.
-//!   Any other "no" is told, never worked around: a look before a write is no lock.
+//! * `put_new` and `replace` are conditional writes ([`conditions`]).
 //! * A listing is whole or an error ([`super::listing`]).
-//! * `replace` reads the object and writes it under the condition that it is still the one that was read
-//!   (`If-Match`). Ceph 16 matches an ETag only without its quotes, and R2 only with them.
 //! * A prefix without objects is an empty archive, because object stores know no directories. A
 //!   bucket that does not exist is [`StorageErrorKind::NotFound`].
 //! * On a slow line large objects go one after the other ([`lanes`]).
 //! * Every error passes [`scrub`], because a client's words can hold signed URLs.
 
+mod conditions;
 mod lanes;
 pub(super) mod transport;
 
 use std::io;
 use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -30,15 +26,16 @@ use futures::stream::FuturesUnordered;
 use object_store::path::Path;
 use object_store::{
     Attribute, Attributes, MultipartUpload, ObjectStoreExt, PutMode, PutMultipartOptions,
-    PutOptions, PutPayload, UpdateVersion,
+    PutOptions, PutPayload,
 };
-use pitr_format::object_name::LOCK_PROBE;
+use pitr_proto::backup::storage_backend::Backend;
 
+use self::conditions::Conditions;
 use self::lanes::{Lane, Lanes};
-use self::transport::{ForbidOverwrite, LARGE};
+use self::transport::LARGE;
 use super::connect::{connect, secrets_of};
 use super::listing::Listing;
-use super::{CloudAccess, CloudLocation};
+use super::{CloudAccess, CloudLocation, object_lock};
 use crate::error::{Context, StorageErrorKind};
 use crate::object_reader::ObjectReader;
 use crate::payload::MAX_BUFFERED;
@@ -52,16 +49,12 @@ const PARTS_UNDER_WAY: usize = (MAX_BUFFERED / PART) as usize;
 /// S3 allows so many.
 const MAX_PARTS: u64 = 10_000;
 
-/// How often an object is written that has to be refused once: somebody else may delete it in between.
-const PROBES: usize = 4;
-
 /// A bucket, or a prefix of one.
 pub(crate) struct CloudStorage {
     objects: ObjectReader,
     listing: Listing,
     lanes: Arc<Lanes>,
-    /// Whether the server does not know `If-None-Match`, and was seen to know OSS's own header.
-    is_oss: AtomicBool,
+    conditions: Conditions,
     secrets: Vec<Secret>,
     storage_class: String,
 }
@@ -84,7 +77,10 @@ impl CloudStorage {
             },
             listing: built.listing,
             lanes: Arc::new(Lanes::new(access.options.request_timeout)),
-            is_oss: AtomicBool::new(false),
+            conditions: match &place.backend {
+                Backend::S3(s3) if !object_lock::is_amazon(s3) => Conditions::default(),
+                _ => Conditions::documented(),
+            },
             secrets: built.secrets,
             storage_class: built.storage_class,
         })
@@ -147,77 +143,6 @@ impl CloudStorage {
             false => request.await,
         };
         written.map(drop).map_err(|e| context.object_store(&e))
-    }
-
-    /// Writes an object that must not exist, in the way that the server knows.
-    async fn create(&self, path: &str, data: &Payload) -> Result<()> {
-        if !self.is_oss.load(Ordering::Relaxed) {
-            match self.put_whole(path, data, PutMode::Create).await {
-                Err(error) if error.kind == StorageErrorKind::InvalidConfig => {
-                    if !self.forbids_overwrites().await {
-                        return Err(error);
-                    }
-                    self.is_oss.store(true, Ordering::Relaxed);
-                }
-                other => return other,
-            }
-        }
-        self.create_on_oss(path, data).await
-    }
-
-    async fn create_on_oss(&self, path: &str, data: &Payload) -> Result<()> {
-        let mut options = PutOptions::default();
-        options.extensions.insert(ForbidOverwrite);
-        self.put_request(path, data, options).await
-    }
-
-    /// Whether the server refuses to overwrite an object when OSS's header says so. Others ignore it, and so does OSS in
-    /// a bucket with versions.
-    async fn forbids_overwrites(&self) -> bool {
-        let text =
-            "Written to see whether this storage keeps an object that exists. Delete it at will.\n";
-        let mut refused = false;
-        for _ in 0..PROBES {
-            match self.create_on_oss(LOCK_PROBE, &text.into()).await {
-                Ok(()) => {}
-                Err(error) => {
-                    refused = error.kind == StorageErrorKind::AlreadyExists;
-                    break;
-                }
-            }
-        }
-        // One that stays answers the next question at once.
-        let _ = self.objects.delete(LOCK_PROBE).await;
-        refused
-    }
-
-    /// Writes an object that must have the `expected` content.
-    async fn update(&self, path: &str, expected: &[u8], data: &Payload) -> Result<()> {
-        let version = self.objects.version_of(path, expected).await?;
-        let refusal = match self
-            .put_whole(path, data, PutMode::Update(version.clone()))
-            .await
-        {
-            Err(error) if error.kind == StorageErrorKind::AlreadyExists => error,
-            written => return written,
-        };
-
-        // If the object has not changed, the server has refused its own ETag. The second attempt is still conditional.
-        let bare = version.e_tag.as_deref().map(|tag| tag.trim_matches('"'));
-        if bare == version.e_tag.as_deref()
-            || self.objects.version_of(path, expected).await? != version
-        {
-            return Err(refusal);
-        }
-        let unquoted = UpdateVersion {
-            e_tag: bare.map(str::to_owned),
-            version: version.version.clone(),
-        };
-        match self.put_whole(path, data, PutMode::Update(unquoted)).await {
-            // Callers would conclude that this storage has no conditional writes.
-            Err(error) if error.kind == StorageErrorKind::InvalidConfig => Err(refusal),
-            written => written,
-        }
     }
 
     async fn put_parts(&self, path: &str, data: &Payload) -> Result<()> {
@@ -309,7 +234,7 @@ impl Storage for CloudStorage {
             true => PART,
             false => MAX_BUFFERED,
         };
-        let written = if data.len() <= whole {
+        let written = if data.len() <= whole && !data.is_in_parts() {
             self.put_whole(path, &data, PutMode::Overwrite).await
         } else {
             self.put_parts(path, &data).await

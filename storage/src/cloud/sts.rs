@@ -78,7 +78,7 @@ impl Lender for Role {
                 asked
             }
             Proof::WebToken(file) => {
-                let token = tokio::fs::read_to_string(file).await.map_err(|error| {
+                let token = super::access::read_token(file).await.map_err(|error| {
                     let why = format!("cannot read the token in {}: {error}", file.display());
                     refused(&self.arn, why)
                 })?;

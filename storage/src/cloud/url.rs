@@ -20,6 +20,7 @@ use crate::error::{Context, StorageErrorKind};
 /// The company's certificate authority. It is this process's own setting: BR's message has no field for it, so no store
 /// could read it from a task.
 const CA_PATH: &str = "ca-path";
+const OSS_PROVIDER: &str = "oss-sdk";
 const S3_OPTIONS: [&str; 17] = [
     "access-key",
     "acl",
@@ -70,6 +71,8 @@ pub(crate) fn parse(
 ) -> Option<Result<CloudLocation>> {
     let (known, read): (&[&str], ReadBackend) = match scheme {
         "s3" => (&S3_OPTIONS, s3),
+        "oss" => (&S3_OPTIONS, oss),
+        "ks3" => (&S3_OPTIONS, ks3),
         "gcs" | "gs" => (&GCS_OPTIONS, gcs),
         "azure" | "azblob" => (&AZURE_OPTIONS, azure),
         _ => return None,
@@ -116,7 +119,10 @@ fn s3(place: &str, options: &mut Options) -> Read<Backend> {
         return Err("use-accelerate-endpoint is not supported: give the bucket's endpoint".into());
     }
     // BR's rule: these do not support the path style.
-    let hosted = matches!(provider.as_str(), "alibaba" | "netease" | "tencent");
+    let hosted = matches!(
+        provider.as_str(),
+        "alibaba" | "netease" | "tencent" | OSS_PROVIDER
+    );
     Ok(Backend::S3(S3 {
         bucket,
         prefix,
@@ -136,6 +142,29 @@ fn s3(place: &str, options: &mut Options) -> Read<Backend> {
         profile: options.text("profile"),
         provider,
     }))
+}
+
+/// BR uses the vendor's SDK, and TiKV the S3 protocol, as we do.
+fn oss(place: &str, options: &mut Options) -> Read<Backend> {
+    if let Some(region) = options.0.get("region") {
+        let region = region.trim_start_matches("oss-");
+        let endpoint = format!("https://oss-{region}.aliyuncs.com");
+        options.0.entry("endpoint".to_owned()).or_insert(endpoint);
+    }
+    vendor_s3(place, options, OSS_PROVIDER)
+}
+
+fn ks3(place: &str, options: &mut Options) -> Read<Backend> {
+    vendor_s3(place, options, "ks3-sdk")
+}
+
+fn vendor_s3(place: &str, options: &mut Options, provider: &str) -> Read<Backend> {
+    // Otherwise the requests would go to Amazon.
+    if options.0.get("endpoint").is_none_or(String::is_empty) {
+        return Err("add the endpoint of the bucket's region: `?endpoint=https://…`".into());
+    }
+    options.0.insert("provider".to_owned(), provider.to_owned());
+    s3(place, options)
 }
 
 fn gcs(place: &str, options: &mut Options) -> Read<Backend> {

@@ -53,6 +53,17 @@ fn paths_are_of_style_path_unless_told_otherwise() {
 }
 
 #[test]
+fn the_schemes_of_vendors_are_s3_with_their_endpoint() {
+    let alibaba = "s3://b/p?region=cn-a&endpoint=https://oss-cn-a.aliyuncs.com&provider=oss-sdk&force-path-style=false";
+    assert_eq!(message("oss://b/p?region=cn-a"), message(alibaba));
+    let kingsoft = "s3://b/p?endpoint=https://h&provider=ks3-sdk";
+    assert_eq!(message("ks3://b/p?endpoint=https://h"), message(kingsoft));
+    for url in ["oss://b/p", "ks3://b/p?region=r"] {
+        assert!(refusal(url).contains("add the endpoint"), "{url}");
+    }
+}
+
+#[test]
 fn gcs_and_azure_urls_become_their_messages() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("cred.json");

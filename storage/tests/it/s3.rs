@@ -146,7 +146,29 @@ async fn a_header_that_is_ignored_is_not_relied_on() {
     let storage = open(&server, "");
     let error = storage.put_new("a", "x".into()).await.unwrap_err();
     assert_eq!(error.kind, StorageErrorKind::InvalidConfig, "{error}");
+    assert!(error.to_string().contains("versioning"), "{error}");
     assert_eq!(server.keys(), [""; 0]);
+
+    // An archive that has begun continues.
+    storage.put("backup.lock", "".into()).await.unwrap();
+    storage.put_new("a", "x".into()).await.unwrap();
+    let error = storage.put_new("a", "y".into()).await.unwrap_err();
+    assert_eq!(error.kind, StorageErrorKind::AlreadyExists, "{error}");
+    assert_eq!(storage.get("a").await.unwrap(), "x");
+}
+
+#[tokio::test]
+async fn a_server_that_ignores_if_match_replaces_nothing() {
+    let server = start().await;
+    server.make(Mistake::ConditionIgnored);
+    let storage = open(&server, "");
+    storage.put("claim", "first".into()).await.unwrap();
+
+    let replaced = storage.replace("claim", b"first", "second".into()).await;
+
+    assert_eq!(replaced.unwrap_err().kind, StorageErrorKind::InvalidConfig);
+    assert_eq!(storage.get("claim").await.unwrap(), "first");
+    assert_eq!(server.keys(), ["claim"]);
 }
 
 #[tokio::test]

@@ -18,6 +18,7 @@ const SIDECAR_KEYS: &[&str] = &[
     "store-status-addr",
     "log-backup-addr",
     "advertise-log-backup-addr",
+    "relay",
     "temp-file-quota",
     "log-backup.file-size-limit",
     "log-backup.num-threads",

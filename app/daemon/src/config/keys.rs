@@ -49,6 +49,7 @@ const UNITS: &[(&str, &str)] = &[
     ("store-status-addr", "host:port"),
     ("log-backup-addr", "ip:port"),
     ("advertise-log-backup-addr", "host:port"),
+    ("relay", "boolean"),
     ("coordinator", "boolean"),
     ("pause-lag-limit", "duration"),
     ("claim-renewal", "duration"),

@@ -129,6 +129,9 @@ pub struct Config {
     /// all addresses.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub advertise_log_backup_addr: Option<String>,
+    /// Forward all other gRPC calls on `log-backup-addr` to the store, with the certificate of this process. Without it, they are forwarded only
+    /// if the store's `peer_address` names that port.
+    pub relay: bool,
     /// Take part in the election of the coordinator, which advances checkpoints and runs the background jobs. TiDB and `br log advancer`
     /// are candidates too.
     pub coordinator: bool,
@@ -238,6 +241,7 @@ impl Default for Config {
             store_status_addr: None,
             log_backup_addr: None,
             advertise_log_backup_addr: None,
+            relay: false,
             coordinator: true,
             pause_lag_limit: Span::from_secs(48 * 3600),
             lock_standstill: Span::from_secs(180),
@@ -473,7 +477,7 @@ fn check_host_and_port(key: &'static str, address: Option<&str>) -> Result<(), C
 
 /// The text of a configuration file.
 pub fn read(path: &Path) -> Result<String, ConfigError> {
-    let text = std::fs::read(path).and_then(pitr_format::text::decode);
+    let text = pitr_env::secret_file::read(path).and_then(pitr_format::text::decode);
     text.map_err(|error| ConfigError::Unreadable {
         path: path.display().to_string(),
         message: error.to_string(),

@@ -13,7 +13,7 @@ use pitr_timeline::{archive, catalog, ingest_notes};
 use super::notes::Note;
 use super::start::{Inspection, Request, Started, hold_gc};
 use super::{new_log_advice, take_over};
-use crate::preflight::storage_rights;
+use crate::preflight::storage_contract;
 
 /// Makes sure that the archive can be continued, and moves the begin of the task to its end.
 pub(super) async fn resume(
@@ -27,8 +27,8 @@ pub(super) async fn resume(
     inspection.preflight.continue_log();
     inspect(cluster, request, storage, &info, started).await?;
     // A storage that does not answer is no reason to stop: the log was written there before.
-    if let Ok(rights) = storage_rights::rights(storage).await {
-        for (requirement, result) in rights.requirements() {
+    if let Ok(outcomes) = storage_contract::probe(storage).await {
+        for (requirement, result) in outcomes {
             inspection.preflight.require(requirement, result)?;
         }
     }

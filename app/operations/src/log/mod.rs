@@ -29,12 +29,11 @@ use pitr_foundation::cluster::Cluster;
 use pitr_foundation::cluster::pause_key::Pause;
 use pitr_storage::SharedStorage;
 
-use crate::preflight::{Exception, hazards, storage_rights};
+use crate::preflight::{Exception, hazards, storage_contract};
 
 /// Returns whether a log can be written into an archive now.
 pub async fn can_write(archive: &SharedStorage) -> bool {
-    let rights = storage_rights::rights(archive).await;
-    rights.is_ok_and(|rights| rights.check_overwrites().is_ok())
+    storage_contract::require_writable(archive).await.is_ok()
 }
 
 /// The task with this name.

@@ -9,7 +9,7 @@ use pitr_timeline::archive;
 
 use super::notes::Note;
 use super::start::{Inspection, Request, Started, hold_gc};
-use crate::preflight::storage_rights;
+use crate::preflight::{Exception, storage_contract};
 
 /// Writes the head of a new archive. `is_locked`: an interrupted start has left its lock.
 pub(super) async fn begin(
@@ -20,12 +20,14 @@ pub(super) async fn begin(
     is_locked: bool,
     started: &mut Started,
 ) -> Result<StartProbe, Failure> {
-    for (requirement, result) in storage_rights::rights(storage).await?.requirements() {
+    for (requirement, result) in storage_contract::probe(storage).await? {
         inspection.preflight.require(requirement, result)?;
     }
     let preflight = &mut inspection.preflight;
     hold_gc(cluster, preflight, &request.task, started.start_ts).await?;
-    archive::claim(storage, is_locked).await?;
+    if !is_locked {
+        archive::claim(storage, preflight.accepts(Exception::SingleWriter)).await?;
+    }
     let earlier = history::left_by_stop(&cluster.tasks, &started.storage).await?;
     if earlier.is_some() {
         started.notes.push(Note::ArchiveGone);

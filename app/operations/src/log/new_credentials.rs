@@ -17,7 +17,7 @@ use pitr_storage::SharedStorage;
 use super::notes::Note;
 use super::start::{Request, Started, hold_gc};
 use super::{already_running, require_safe_change};
-use crate::preflight::{Command, Preflight, STABLE_TIKV, hazards, storage_rights};
+use crate::preflight::{Command, Preflight, STABLE_TIKV, hazards, storage_contract};
 
 /// The task as it will be, if that is all that is asked for.
 pub(super) async fn asked_for(
@@ -76,7 +76,7 @@ pub(super) async fn exchange(
         return Err(AuthorityError::OtherCluster { uri, found, own }.into());
     }
     // It writes, and whether it keeps writers apart was said when the log began.
-    storage_rights::rights(storage).await?.check_overwrites()?;
+    storage_contract::require_writable(storage).await?;
     if !keys.is_empty() {
         rotation::enroll(storage, keys).await?;
     }

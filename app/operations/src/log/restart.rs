@@ -7,12 +7,13 @@ use pitr_format::place::is_same_place;
 use pitr_foundation::cluster::{Cluster, advancer};
 use pitr_foundation::source::Source;
 use pitr_foundation::{StorageUrl, ranges};
+use pitr_storage::SharedStorage;
 use pitr_storage::cloud::CloudAccess;
 use pitr_timeline::archive::{self, Found};
 
 use super::continued_archive;
 use super::start::{self, Destination, Request};
-use crate::preflight::storage_rights::{self, Rights};
+use crate::preflight::storage_contract;
 
 /// Fails if `log start --source builtin` of all keys into this storage might be refused once the running task has stopped.
 pub async fn check(
@@ -36,12 +37,16 @@ pub async fn check(
         sends_credentials: false,
         metadata_urls: Default::default(),
     };
-    let requirements = inspect(cluster, &request).await?.requirements();
-    requirements.into_iter().try_for_each(|(_, result)| result)
+    let storage = inspect(cluster, &request).await?;
+    let outcomes = storage_contract::probe(&storage).await?;
+    outcomes.into_iter().try_for_each(|(_, result)| result)
 }
 
-/// Fails if this request might be refused once its task has stopped. Returns what the storage allows.
-pub(super) async fn inspect(cluster: &Cluster, request: &Request) -> Result<Rights, Failure> {
+/// Fails if this request might be refused once its task has stopped. Returns its storage, which was not probed.
+pub(super) async fn inspect(
+    cluster: &Cluster,
+    request: &Request,
+) -> Result<SharedStorage, Failure> {
     let task = request.task.as_str();
     request.security_config()?;
     let destination = Destination::open(request).await?;
@@ -71,5 +76,5 @@ pub(super) async fn inspect(cluster: &Cluster, request: &Request) -> Result<Righ
         continued_archive::inspect(cluster, request, storage, &info, &mut started).await?;
         start::hold_gc(cluster, &mut inspection.preflight, task, started.start_ts).await?;
     }
-    Ok(storage_rights::rights(storage).await?)
+    Ok(destination.storage)
 }

@@ -43,9 +43,8 @@ pub async fn adopt(
             // A restart would resume it.
             return Ok(None);
         }
-        restart::inspect(cluster, request)
-            .await?
-            .check_overwrites()?;
+        let storage = restart::inspect(cluster, request).await?;
+        crate::preflight::storage_contract::require_writable(&storage).await?;
         // Another process with the same settings may have been first.
         let current = cluster.tasks.find(&task.name).await?;
         if current.is_some_and(|(current, _)| current.info == task.info) {

@@ -17,6 +17,7 @@ use pitr_format::Ts;
 use pitr_format::chain::ChainLink;
 use pitr_format::object_name::{META_DIR, MetaName, log_folder};
 use pitr_format::sha256::Sha256;
+use pitr_foundation::storage::{is_confidential, private_files};
 use pitr_restore_worker::Plan;
 use pitr_restore_worker::restore::PartitionIndex;
 use pitr_storage::{ObjectInfo, ObjectVersion};
@@ -155,6 +156,9 @@ impl IndexCache {
             return;
         }
         let stored = fs::create_dir_all(&self.dir).and_then(|()| {
+            if is_confidential(&state.storage) {
+                private_files::restrict(&self.dir)?;
+            }
             let path = self.dir.join(&self.name);
             let new = path.with_extension("new");
             let _ = fs::remove_file(&new);

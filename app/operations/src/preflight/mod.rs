@@ -12,7 +12,7 @@ pub mod hazards;
 pub mod own_log_backup;
 pub mod prefix_overlap;
 pub mod report;
-pub mod storage_rights;
+pub mod storage_contract;
 
 use std::fmt;
 
@@ -175,6 +175,16 @@ pub static SEPARATE_WRITERS: Requirement = Requirement {
     exception: Some(Exception::SingleWriter),
 };
 
+/// See [`storage_contract`].
+pub static CONSISTENT_STORAGE: Requirement = Requirement {
+    what: "the storage shows changes at once, and supports ranges and multipart uploads",
+    code: Code::StorageUnsuitable,
+    log_start: RefuseNewLog,
+    serve: Warn,
+    check: Refuse,
+    exception: None,
+};
+
 /// Retention deletes what is no longer needed.
 pub static DELETABLE_OBJECTS: Requirement = Requirement {
     what: "objects in the storage can be deleted",
@@ -186,7 +196,7 @@ pub static DELETABLE_OBJECTS: Requirement = Requirement {
 };
 
 /// All of them.
-pub static REQUIREMENTS: [&Requirement; 10] = [
+pub static REQUIREMENTS: [&Requirement; 11] = [
     &SUPPORTED_TIKV,
     &STABLE_TIKV,
     &ONE_WRITER_PER_STORE,
@@ -196,6 +206,7 @@ pub static REQUIREMENTS: [&Requirement; 10] = [
     &KEPT_HISTORY,
     &REPLACEABLE_OBJECTS,
     &SEPARATE_WRITERS,
+    &CONSISTENT_STORAGE,
     &DELETABLE_OBJECTS,
 ];
 

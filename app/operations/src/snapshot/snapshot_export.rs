@@ -27,11 +27,11 @@ use pitr_format::cipher::DataKey;
 use pitr_format::object_name::{BACKUP_LOCK, snapshot_file};
 use pitr_format::sha256::Sha256;
 use pitr_format::{Ts, lock};
-use pitr_foundation::storage::{if_exists, is_inside};
+use pitr_foundation::storage::{if_exists, is_inside, private_files};
 use pitr_foundation::time;
 use pitr_proto::backup::File;
 use pitr_restore_worker::Env;
-use pitr_storage::{Payload, Segment, SharedStorage, StorageErrorKind};
+use pitr_storage::{Location, Payload, Segment, SharedStorage, StorageErrorKind};
 use pitr_timeline::meanwhile::Watch;
 use pitr_timeline::snapshot_folders::{self, folder_of};
 use pitr_timeline::snapshot_head::Head;
@@ -143,6 +143,8 @@ impl Export {
         // The copy stands alone.
         (head.made_from, head.key_id) = (None, key.map(DataKey::id));
         self.begin(&head).await?;
+        let is_decrypted = key_id.is_some() && key.is_none();
+        self.restrict_if(is_decrypted)?;
         copied
             .total
             .store(meta.files.iter().map(|file| file.size).sum(), Relaxed);
@@ -171,6 +173,7 @@ impl Export {
         }
         let written_by = format!("tikv-pitr {}", env!("CARGO_PKG_VERSION"));
         snapshot_folders::publish(&self.to, "", &meta, &written_by, key).await?;
+        self.restrict_if(is_decrypted)?;
         // As every reader will.
         base::open_alone(&self.to, key).await?;
         Ok(ExportedSnapshot {
@@ -182,6 +185,15 @@ impl Export {
             files_there,
             seconds: began.elapsed().as_secs_f64(),
         })
+    }
+
+    /// Makes a copy in a directory private.
+    fn restrict_if(&self, is_decrypted: bool) -> Result<(), Failure> {
+        match Location::parse(&self.to.uri()) {
+            Ok(Location::Local(directory)) if is_decrypted => private_files::restrict(&directory)
+                .map_err(|error| Failure::of_path(Code::CannotWriteFile, &directory, error)),
+            _ => Ok(()),
+        }
     }
 
     /// The copy has no catalog, so its restores could not report a defect.

@@ -18,6 +18,11 @@ use crate::snapshot::due::GIVE_UP;
 /// The default of JuiceFS, which is assumed until GC has run.
 const DEFAULT_HISTORY: Duration = Duration::from_secs(3 * 3600);
 
+/// What a store is assumed to write without a limit. One core writes about this much.
+const UNLIMITED_RATE: u64 = 50 << 20;
+/// Besides its files, a snapshot waits for its time, resolves locks, and lists the storage.
+const OVERHEAD: Duration = Duration::from_secs(60);
+
 /// `rate_limit` replaces the `snapshot-rate-limit` of the running processes.
 pub(super) async fn check(
     report: &mut Report,
@@ -114,7 +119,7 @@ async fn check_rate(
     limit: Option<u64>,
 ) -> Result<(), Failure> {
     let Some(takes) = limit.and_then(|limit| data.takes(limit)) else {
-        return Ok(());
+        return check_history(report, cluster, data).await;
     };
     let safe_point = cluster.pd.gc_safe_point().await?;
     let history = if safe_point.is_zero() {
@@ -122,15 +127,13 @@ async fn check_rate(
     } else {
         time::lag(cluster.now().await?, safe_point)
     };
-    let show =
-        |duration: Duration| humantime::format_duration(Duration::from_secs(duration.as_secs()));
     let found = format!(
         "a snapshot takes up to {} at `snapshot-rate-limit`",
         show(takes)
     );
     if takes <= history.min(GIVE_UP) {
         report.add("snapshot rate", found);
-        return Ok(());
+        return check_history(report, cluster, data).await;
     }
 
     let effect = if takes > GIVE_UP {
@@ -156,9 +159,58 @@ async fn check_rate(
     Ok(())
 }
 
+/// Without TiDB, the application runs GC. Most set the GC safepoint directly, which a PD without GC states accepts whoever holds it.
+async fn check_history(
+    report: &mut Report,
+    cluster: &Cluster,
+    data: &Estimate,
+) -> Result<(), Failure> {
+    let safe_point = cluster.pd.gc_safe_point().await?;
+    if safe_point.is_zero()
+        || cluster.pd.gc_state().await?.is_some()
+        || tidb::schema(cluster).await.is_some()
+    {
+        return Ok(());
+    }
+    let takes = data.takes(UNLIMITED_RATE).unwrap_or_default() + OVERHEAD;
+    report_history(report, time::lag(cluster.now().await?, safe_point), takes);
+    Ok(())
+}
+
+/// The history is longest just before GC runs, so half of it has to suffice.
+fn report_history(report: &mut Report, history: Duration, takes: Duration) {
+    if history >= takes * 2 {
+        return;
+    }
+    let found = format!(
+        "GC retains {}, and a snapshot takes about {}: it fails if the application ignores service safepoints, and so does a log that is paused for longer",
+        show(history),
+        show(takes)
+    );
+    let action = format!(
+        "let the application retain at least {}, or leave GC to `gc-driver`, which waits for snapshots",
+        show(takes * 2)
+    );
+    report.mend("GC history", Verdict::Warn, found, action);
+}
+
+fn show(duration: Duration) -> humantime::FormattedDuration {
+    humantime::format_duration(Duration::from_secs(duration.as_secs()))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_history_below_two_snapshots_is_a_warning() {
+        let minutes = |count: u64| Duration::from_secs(count * 60);
+        for (takes, verdict) in [(5, Verdict::Ok), (6, Verdict::Warn)] {
+            let mut report = Report::default();
+            report_history(&mut report, minutes(10), minutes(takes));
+            assert_eq!(report.verdict(), verdict, "{report}");
+        }
+    }
 
     #[test]
     fn too_few_processors_are_a_warning_that_names_the_needed_number() {

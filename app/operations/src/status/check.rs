@@ -11,7 +11,6 @@ use pitr_cluster::tasks::imports;
 use pitr_cluster::tls::Security;
 use pitr_failure::{Code, Failure, NextCommand, advice, command};
 use pitr_format::Ts;
-use pitr_format::object_name::LOCK_PROBE;
 use pitr_foundation::cluster::members::{self, Member, StoreStatus};
 use pitr_foundation::cluster::task_state::StateOnStore;
 use pitr_foundation::cluster::{Cluster, reachability, tidb};
@@ -22,7 +21,7 @@ use pitr_foundation::{storage, tikv_version, time};
 use pitr_proto::backup::{StreamBackupTaskInfo, StreamBackupTaskSecurityConfig};
 use pitr_proto::metapb::Store;
 use pitr_storage::cloud::CloudAccess;
-use pitr_storage::{Location, SharedStorage, StorageErrorKind};
+use pitr_storage::{Location, SharedStorage};
 use rustix::fs::{Access, access};
 use tokio::time::timeout;
 
@@ -30,9 +29,7 @@ use super::{capacity, flush_interval};
 use crate::log::lost_history;
 use crate::log::status::{self, TaskReport};
 use crate::preflight::report::{Report, Verdict};
-use crate::preflight::{
-    KEPT_HISTORY, REPLACEABLE_OBJECTS, STABLE_TIKV, SUPPORTED_TIKV, storage_rights,
-};
+use crate::preflight::{KEPT_HISTORY, STABLE_TIKV, SUPPORTED_TIKV, storage_contract};
 use crate::preflight::{hazards, own_log_backup};
 use crate::status::health::{self, LAG_LIMIT, Severity, TaskFacts};
 use crate::status::protection::Protection;
@@ -644,30 +641,16 @@ fn of_missing_directory(report: &mut Report, location: &Location) {
     report.failed(location.uri(), &failure);
 }
 
-/// Tries every right on a storage that some verb needs. Only retention needs to delete.
 async fn of_storage(report: &mut Report, storage: &SharedStorage) {
     let name = storage.uri();
-    let rights = match storage_rights::rights(storage).await {
-        Ok(rights) => rights,
+    let outcomes = match storage_contract::probe(storage).await {
+        Ok(outcomes) => outcomes,
         Err(error) => return report.failed(&name, &error.into()),
     };
-    let listed = storage.list("v1/global_checkpoint").await.map(drop);
-    // It is gone by now: who may read is told so, and who may not is refused.
-    let read = storage.get(LOCK_PROBE).await.map(drop);
-    for tried in [listed, read] {
-        if let Err(error) = tried
-            && error.kind != StorageErrorKind::NotFound
-        {
-            return report.failed(&name, &error.into());
-        }
-    }
     let mut is_complete = true;
-    for (requirement, result) in rights.requirements() {
+    for (requirement, result) in outcomes {
         let Err(failure) = result else { continue };
         report.unmet(&name, requirement, false, &failure);
-        if *requirement == REPLACEABLE_OBJECTS {
-            return;
-        }
         is_complete = false;
     }
     if is_complete {

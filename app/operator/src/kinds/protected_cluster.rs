@@ -62,6 +62,7 @@ use super::{ClusterAddress, Recoverable};
 #[x_kube(
     validation = Rule::new("!has(self.snapshotInterval) || !has(self.snapshotSchedule)")
         .message("specify at most one of snapshotInterval and snapshotSchedule"),
+    validation = Rule::new("!has(self.certAllowedCN) || has(self.cluster.tlsSecret)").message("certAllowedCN requires cluster.tlsSecret"),
     validation = Rule::new("!has(self.timeZone) || has(self.snapshotSchedule)").message("timeZone requires snapshotSchedule"),
     validation = Rule::new("has(self.retention) || !(has(self.keepWeekly) || has(self.keepMonthly) || has(self.keepYearly) || has(self.keepTimezone))")
         .message("keepWeekly, keepMonthly, keepYearly and keepTimezone require retention")
@@ -77,6 +78,18 @@ pub struct ProtectedClusterSpec {
              another storage")
     )]
     pub storage: String,
+    /// With `cluster.tlsSecret`: the common names of the clients that the pods admit, like `cert-allowed-cn` of TiKV. Include the name in that
+    /// Secret, and that of Prometheus. Default: every certificate of the CA.
+    #[serde(
+        default,
+        rename = "certAllowedCN",
+        skip_serializing_if = "Vec::is_empty"
+    )]
+    #[schemars(
+        length(max = 64),
+        inner(length(min = 1, max = 256), regex(pattern = r"^[^$]+$"))
+    )]
+    pub cert_allowed_cn: Vec<String>,
     /// The retention period, such as `7d`. Snapshots and log files outside it are deleted automatically. Default: nothing is deleted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(regex(pattern = r"^[1-9][0-9]{0,4}([hdwyHDWMY]|mo)$"))]

@@ -108,6 +108,9 @@ impl Serve<'_> {
             lines.push(format!(
                 "\n[security]\nca-path = \"{ca}\"\ncert-path = \"{certificate}\"\nkey-path = \"{key}\""
             ));
+            if !spec.cert_allowed_cn.is_empty() {
+                lines.push(format!("cert-allowed-cn = {}", json!(spec.cert_allowed_cn)));
+            }
         }
         lines.join("\n") + "\n"
     }
@@ -219,6 +222,23 @@ mod tests {
             spec,
             snapshot_schedule: None,
             namespace: "ns",
+        }
+    }
+
+    #[test]
+    fn every_process_admits_only_the_allowed_names() {
+        let pd = ["pd:2379".to_owned()];
+        let spec = ProtectedClusterSpec {
+            cert_allowed_cn: vec!["TiDB".to_owned(), "a \"b\"".to_owned()],
+            ..spec(Some("certificates"))
+        };
+        for work in [Work::Coordinate, Work::Store(4), Work::Help(0)] {
+            let config = serve(&spec, &pd).config(&owner(), work);
+            let (_, security) = config.split_once("[security]").unwrap();
+            assert!(
+                security.contains(r#"cert-allowed-cn = ["TiDB","a \"b\""]"#),
+                "{config}"
+            );
         }
     }
 

@@ -38,7 +38,7 @@ pub use self::records::{DdlJob, Kind};
 use self::source::Opened;
 pub use self::source::{Since, Source};
 use crate::table::decoding_failure;
-use crate::{Judgement, Name};
+use crate::{Judgement, Name, Table};
 
 /// See the module.
 pub struct Catalog {
@@ -54,6 +54,18 @@ pub struct Catalog {
 }
 
 impl Catalog {
+    /// Whether a file with rows of these tables must be private: they are decrypted, or may be accounts.
+    pub(crate) fn is_confidential(&self, tables: &[Table]) -> bool {
+        let is_encrypted = match &self.source {
+            Source::Log(log) => pitr_foundation::storage::is_confidential(log.timeline.storage()),
+            Source::Br { archive, .. } => archive.is_confidential(),
+        };
+        is_encrypted
+            || tables
+                .iter()
+                .any(|table| table.database.name.lower == "mysql")
+    }
+
     /// Reads the history of the catalog, up to the time of `source`.
     pub async fn read(source: Source, since: Since, options: &Options) -> Result<Self, Failure> {
         let opened = Box::pin(source.open(&since, options)).await?;

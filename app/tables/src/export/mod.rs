@@ -106,6 +106,9 @@ pub async fn run(
     }
     let database_schema = schema_files::of_database(&selected.database)?;
     let mut staging = Staging::open(&request.to)?;
+    if catalog.is_confidential(&selected.tables) {
+        staging.make_private()?;
+    }
     let state = Box::pin(open_rows(catalog, selected)).await?;
 
     let mut data_files = Vec::new();

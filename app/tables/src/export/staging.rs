@@ -9,6 +9,7 @@ use std::io::{self, ErrorKind, Write};
 use std::path::{Path, PathBuf};
 
 use pitr_failure::{Code, Failure};
+use pitr_foundation::storage::private_files;
 
 const FOLDER: &str = ".tikv-pitr-export";
 /// The names that are being published, one per line. A running export holds its lock.
@@ -28,6 +29,7 @@ pub(super) struct Staging {
     schema_files: Vec<(String, PathBuf)>,
     /// The directory has a part of the files, so the next export needs their names.
     is_partly_published: bool,
+    is_private: bool,
 }
 
 impl Staging {
@@ -64,7 +66,14 @@ impl Staging {
             data_files: Vec::new(),
             schema_files: Vec::new(),
             is_partly_published: false,
+            is_private: false,
         })
+    }
+
+    /// Lets only the owner read the export.
+    pub fn make_private(&mut self) -> Result<(), Failure> {
+        self.is_private = true;
+        private_files::restrict(&self.dir).map_err(cannot_write(&self.dir))
     }
 
     /// Where data files are written.
@@ -87,6 +96,9 @@ impl Staging {
     /// Moves all files into the directory. The data comes first, so that no schema file appears with only a part of its rows.
     pub fn publish(mut self, metadata: &str) -> Result<(), Failure> {
         let metadata = self.write(METADATA, metadata)?;
+        if self.is_private {
+            private_files::restrict(&self.folder).map_err(cannot_write(&self.folder))?;
+        }
         self.record_names()?;
         for files in [&self.data_files, &self.schema_files] {
             for (name, path) in files {

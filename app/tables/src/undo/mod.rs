@@ -122,7 +122,7 @@ pub async fn run(
     check_period([since, until], catalog.period())?;
     let period = [since, catalog.period()[1]];
     let (tables, mut warnings) = scope::select(catalog, &request.names, since).await?;
-    let mut script = Script::create(&request.to)?;
+    let mut script = Script::create(&request.to, catalog.is_confidential(&tables))?;
 
     let data = open(source_of(catalog, &tables, period).await?, options.clone()).await?;
     let spill = Spill::create(data.scratch_dir())?;

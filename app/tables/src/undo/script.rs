@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 
 use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
+use pitr_foundation::storage::private_files;
 use pitr_foundation::time;
 use pitr_rows::sql;
 use pitr_rows::value::Value;
@@ -35,7 +36,7 @@ pub(super) struct Script {
 }
 
 impl Script {
-    pub fn create(path: &Path) -> Result<Self, Failure> {
+    pub fn create(path: &Path, is_private: bool) -> Result<Self, Failure> {
         let failure = |error: io::Error| Failure::of_path(Code::CannotWriteFile, path, error);
         if !is_replaceable(path).map_err(failure)? {
             let what = "it exists, and is not the file of an earlier undo";
@@ -44,9 +45,16 @@ impl Script {
         }
         let mut partial = path.as_os_str().to_owned();
         partial.push(format!(".{}.partial", std::process::id()));
+        let file = if is_private {
+            // A killed process may have had the same id.
+            let _ = fs::remove_file(&partial);
+            private_files::create(partial.as_ref())
+        } else {
+            File::create(&partial)
+        };
         Ok(Script {
             path: path.to_owned(),
-            out: BufWriter::new(File::create(&partial).map_err(failure)?),
+            out: BufWriter::new(file.map_err(failure)?),
             partial: partial.into(),
             rows: 0,
             bytes: 0,

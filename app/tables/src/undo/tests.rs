@@ -36,7 +36,7 @@ fn undo(log: &Log, key: Key, selection: Selection) -> Result<Undone, Failure> {
     let mut journal = Journal::new(&[table(key)], selection, Spill::create(dir.path())?)?;
     log.replay(selection.period(), &mut journal)?;
     journal.finish()?;
-    let mut script = Script::create(&path)?;
+    let mut script = Script::create(&path, false)?;
     script.begin([Ts::compose(7_005, 0); 3], &journal.edited_tables()?, true)?;
     let (counts, warnings) = order::write(&journal, &mut script)?;
     script.publish(&counts)?;
@@ -196,19 +196,19 @@ fn the_file_has_bounded_transactions_and_replaces_only_an_earlier_undo() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("undo.sql");
     for _ in 0..2 {
-        let mut script = Script::create(&path).unwrap();
+        let mut script = Script::create(&path, false).unwrap();
         script.begin([Ts::new(1); 3], &[], false).unwrap();
         (0..2_001).for_each(|_| script.add("DO 0").unwrap());
         script.publish(&Counts::default()).unwrap();
     }
-    drop(Script::create(&path).unwrap());
+    drop(Script::create(&path, false).unwrap());
     assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);
     let text = fs::read_to_string(&path).unwrap();
     let count = |word: &str| text.matches(word).count();
     assert_eq!(["BEGIN ", "COMMIT;", "NOT VERIFIED"].map(count), [3, 3, 1]);
 
     fs::write(&path, "-- a dump").unwrap();
-    let failure = Script::create(&path).err().unwrap();
+    let failure = Script::create(&path, false).err().unwrap();
     assert_eq!(failure.code, Code::CannotWriteFile);
 }
 
@@ -237,7 +237,7 @@ fn the_file_requires_every_partition_that_the_archive_knows() {
 
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("undo.sql");
-    let mut script = Script::create(&path).unwrap();
+    let mut script = Script::create(&path, false).unwrap();
     let tables = [&plain, &partitioned];
     script.begin([Ts::new(1); 3], &tables, true).unwrap();
     script.publish(&Counts::default()).unwrap();

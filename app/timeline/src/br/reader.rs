@@ -38,6 +38,12 @@ pub struct BrArchive {
 }
 
 impl BrArchive {
+    /// Whether the log or a backup is read with a key.
+    pub fn is_confidential(&self) -> bool {
+        pitr_foundation::storage::is_confidential(self.timeline.storage())
+            || self.backups.iter().any(|backup| backup.is_encrypted())
+    }
+
     /// Opens a backup of tables without a log. Returns `None` if the storage has a log, a snapshot of transactional data, or nothing.
     pub async fn of_backup(
         storage: &SharedStorage,

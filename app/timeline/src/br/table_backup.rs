@@ -49,6 +49,10 @@ pub struct TableBackup {
 }
 
 impl TableBackup {
+    pub(super) fn is_encrypted(&self) -> bool {
+        self.cipher.is_some()
+    }
+
     /// Returns `None` if the folder has no `backupmeta`, or that of a log or of a snapshot of transactional data. Refuses other kinds of
     /// backup. `key` is used only if the backup is encrypted.
     pub(super) async fn open(

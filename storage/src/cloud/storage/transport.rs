@@ -2,7 +2,7 @@
 //!
 //! * An answer is waited for, and then each piece of it, but the whole has no limit: a large object on a slow line takes
 //!   its time. A large request that got no answer gives the next one more time to be sent.
-//! * Alibaba's OSS writes an object only if there is none when a header of its own says so ([`ForbidOverwrite`]).
+//! * Alibaba OSS and Tencent COS each have their own header for a write that must not replace an object ([`ForbidOverwrite`]).
 //! * "Not implemented" is final, while `object_store` repeats whatever begins with a 5.
 
 use std::pin::Pin;
@@ -27,8 +27,7 @@ const MOST_PATIENT: u32 = 5;
 
 type Answer = Result<HttpResponse, HttpError>;
 
-/// Stands at a write that OSS is to refuse if the object exists. The header is not signed: S3's signature covers what its
-/// protocol knows.
+/// Marks a write that OSS and COS must refuse if the object exists. Other servers ignore these headers, which are not signed.
 #[derive(Clone, Copy)]
 pub(super) struct ForbidOverwrite;
 
@@ -60,9 +59,10 @@ struct Client {
 impl HttpService for Client {
     async fn call(&self, mut request: HttpRequest) -> Answer {
         if request.extensions().get::<ForbidOverwrite>().is_some() {
-            let forbidden = HeaderValue::from_static("true");
-            let headers = request.headers_mut();
-            headers.insert("x-oss-forbid-overwrite", forbidden);
+            for name in ["x-oss-forbid-overwrite", "x-cos-forbid-overwrite"] {
+                let forbidden = HeaderValue::from_static("true");
+                request.headers_mut().insert(name, forbidden);
+            }
         }
         let answer = self.answer(request).await?;
         match answer.status().as_u16() {

@@ -15,7 +15,7 @@ use pitr_coordinator::task_loads::TaskLoad;
 use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
 use pitr_foundation::cluster::{Cluster, store_metrics};
-use pitr_operations::preflight::{own_log_backup, storage_rights};
+use pitr_operations::preflight::{own_log_backup, storage_contract};
 use pitr_proto::metapb::Store;
 use tokio::time::{Instant, timeout};
 
@@ -222,7 +222,7 @@ impl FlushMonitor {
         }
         let probe = async {
             let storage = (self.open_storage)(&self.task.info)?;
-            storage_rights::rights(&storage).await?.check_overwrites()
+            storage_contract::require_writable(&storage).await
         };
         let answer = timeout(PROBE_TIMEOUT, probe).await.unwrap_or_else(|_| {
             let what = format!(

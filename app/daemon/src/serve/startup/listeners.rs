@@ -34,7 +34,7 @@ pub(in crate::serve) async fn admin(
     Ok(admin)
 }
 
-/// Starts the log backup service. It relays the other services to the store only if the store's `peer_address` names it.
+/// Starts the log backup service. It relays the other services to the store only on request, or if the store's `peer_address` names it.
 pub(super) async fn log_backup(
     config: &Config,
     cluster: &Cluster,
@@ -53,13 +53,9 @@ pub(super) async fn log_backup(
                 "set `log-backup-addr` to a separate address, and give the store its `peer_address`",
             ));
     }
-    let is_relay = is_peer_address(config, store);
-    if is_relay && config.security.cert_allowed_cn.is_empty() {
-        tracing::warn!(
-            %addr,
-            "the log backup port forwards calls to the store, so its clients can read and write all data: use TLS, and set \
-             `security.cert-allowed-cn` as in TiKV"
-        );
+    let is_relay = config.relay || is_peer_address(config, store);
+    if is_relay {
+        warn_of_open_relay(config, addr, "read and write all data");
     }
     let relayed = is_relay.then_some(store_address);
     let started = grpc::start(addr, routes, relayed, cluster.pd.security()).await;
@@ -73,7 +69,17 @@ pub(super) async fn log_backup(
     Ok(front)
 }
 
-/// A relay calls the store with the certificate of the sidecar, and so bypasses the store's allowed names. Stock TiKV never needs one.
+/// A relay calls the store with the certificate of the sidecar, and so bypasses the store's allowed names.
+fn warn_of_open_relay(config: &Config, addr: SocketAddr, risk: &str) {
+    if config.security.cert_allowed_cn.is_empty() {
+        tracing::warn!(
+            %addr,
+            "this port forwards calls to the store, so its clients can {risk}: use TLS, and set `security.cert-allowed-cn` as in TiKV"
+        );
+    }
+}
+
+/// Stock TiKV has no peer address.
 fn is_peer_address(config: &Config, store: &metapb::Store) -> bool {
     let port_of = |address: &str| address.rsplit_once(':')?.1.parse::<u16>().ok();
     let own = [
@@ -99,6 +105,7 @@ pub(in crate::serve) async fn status_front(
     let store = store
         .parse()
         .map_err(|error| Failure::from_error(Code::BadConfig, &error))?;
+    warn_of_open_relay(config, addr, "change its configuration");
     let front = status::start(addr, store, security, reports.metrics.clone())
         .await
         .map_err(|error| bind_failure("the status front", addr, &error))?;

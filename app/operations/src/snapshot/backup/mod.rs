@@ -338,8 +338,10 @@ async fn begin(
         Some(at) => at,
         None => cluster.now().await?,
     };
-    let text = Bytes::from_static(lock::SNAPSHOT_TEXT.as_bytes());
-    match storage.put_new(object_name::BACKUP_LOCK, text.into()).await {
+    // The archive has decided whether it needs conditional writes.
+    match pitr_timeline::archive::put_lock(storage, lock::SNAPSHOT_TEXT, request.archive.is_some())
+        .await
+    {
         Ok(()) => {}
         Err(error) if error.kind == StorageErrorKind::AlreadyExists => {
             // A start that came no further; of several at once one writes the head.

@@ -16,6 +16,7 @@ fn object(change: impl FnOnce(&mut ProtectedCluster)) -> ProtectedCluster {
             ..ClusterAddress::default()
         },
         storage: "backups".to_owned(),
+        cert_allowed_cn: Vec::new(),
         retention: None,
         keep_weekly: None,
         keep_monthly: None,
