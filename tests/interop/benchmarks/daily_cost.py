@@ -24,11 +24,14 @@ ROW_BYTES = 1000
 DAILY_SHARE = 0.01
 STEPS_A_DAY, INDEXES_A_DAY = 4, 10
 INDEXED_TABLE = TABLE + 1
+JOBS_CPU = "  without those of an idle log"
 NOT_COMPARED = "a snapshot was not compared"
 # Starts the summary before the audit, as in real time. Otherwise the audit would read the new snapshot too.
 SUMMARY_STEP = 60
 # Retention runs hourly. After a longer step, it would not accept the audit's read as its proof.
 HOURLY_STEPS_AFTER_AUDIT = 2
+# Real time without a change or a step of the clock, in which the cost of the running log is measured.
+IDLE_SECONDS = 30
 Figures = collections.defaultdict[str, float]
 
 
@@ -127,11 +130,19 @@ class Days:
             say(f"{self.case}, day {number}: {multiples}, snapshots taken {today['snapshots taken']:.0f}")
 
         skipped = RETENTION_DAYS if days > RETENTION_DAYS else 0
-        self.report(f"days {skipped + 1} to {days}", average(totals[skipped:]))
+        daily = average(totals[skipped:])
+        daily[JOBS_CPU] = daily["CPU seconds of serve"] - self.idle_processors() * daily["seconds of real time"]
+        self.report(f"days {skipped + 1} to {days}", daily)
         if self.tidb:
             # Without it, the restore would lack the newest indexes, and no TiDB is there to rebuild them.
             it.take_snapshot()
         it.check_restores()
+
+    def idle_processors(self) -> float:
+        """The log is flushed every second of real time. That cost depends on the speed of the benchmark, and not on the simulated days."""
+        before = processor_seconds(self.it.serve)
+        time.sleep(IDLE_SECONDS)
+        return float(processor_seconds(self.it.serve) - before) / IDLE_SECONDS
 
     def report(self, period: str, daily: Figures) -> None:
         it, snapshot = self.it, daily["snapshot"]
@@ -150,7 +161,8 @@ class Days:
             row(f"{prefix}requests for data", daily[f"{prefix}requests data"], f"{prefix}requests")
             row(f"{prefix}requests for metadata", daily[f"{prefix}requests metadata"])
         row("scanned by the store", daily["snapshots taken"] * snapshot + daily["returned by scans"], "scanned_bytes", snapshot)
-        row("CPU seconds of serve", daily["CPU seconds of serve"], "cpu_seconds")
+        row("CPU seconds of serve", daily["CPU seconds of serve"])
+        row(JOBS_CPU, daily[JOBS_CPU], "cpu_seconds")
         for title in "CPU seconds of the playground", "snapshots taken", "snapshots that confirm the log", "snapshots retained", "seconds of real time":
             row(title, daily[title])
         row("peak RSS in MiB", int(re.findall(r"VmHWM:\s+(\d+)", pathlib.Path(f"/proc/{it.serve.pid}/status").read_text())[0]) / 1024)
