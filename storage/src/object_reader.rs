@@ -49,8 +49,9 @@ pub(crate) fn version_of(meta: &ObjectMeta) -> String {
 async fn read_whole(answer: GetResult, context: Context<'_>) -> Result<Bytes> {
     let size = answer.meta.size;
     if let Some(limit) = size_limit(context.path).filter(|limit| size > *limit) {
-        let detail =
-            format!("{OVERSIZED}: it has {size} bytes, and the limit for its kind is {limit}");
+        let detail = format!(
+            "{OVERSIZED}: it has {size} bytes, and the limit for its kind is {limit}; move it out of the archive, which then treats it as lost"
+        );
         return Err(context.fail(StorageErrorKind::OutOfRange, detail));
     }
     // A failed allocation in `object_store` would abort the process.

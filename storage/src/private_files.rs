@@ -26,22 +26,22 @@ pub fn create(path: &Path) -> io::Result<File> {
         .open(path)
 }
 
-/// Restricts a file, or a directory and all that is below it. To be called for a new directory, which hides its files while they are written, and
-/// again when they are complete.
-///
-/// What belongs to another user, or is on a file system without modes, stays as it is, and so does a directory such as `/tmp`.
-pub fn restrict(path: &Path) -> io::Result<()> {
-    let meta = fs::metadata(path)?;
-    if meta.is_dir() {
-        for entry in fs::read_dir(path)? {
-            let entry = entry?;
-            // `lost+found` cannot be read, and a link may lead anywhere.
-            if entry.file_name() != "lost+found" && !entry.file_type()?.is_symlink() {
-                restrict(&entry.path())?;
-            }
+/// Restricts the files in a directory that holds nothing foreign.
+pub fn restrict_files_in(directory: &Path) -> io::Result<()> {
+    for entry in fs::read_dir(directory)? {
+        let entry = entry?;
+        if entry.file_type()?.is_file() {
+            restrict(&entry.path())?;
         }
     }
+    Ok(())
+}
 
+/// Restricts a file, or a directory, which then hides its files while they are written.
+///
+/// A directory such as `/tmp` stays as it is, and so does anything whose mode this process cannot change.
+pub fn restrict(path: &Path) -> io::Result<()> {
+    let meta = fs::metadata(path)?;
     let folder = if meta.is_dir() { path } else { folder_of(path) };
     let mode = meta.mode() & 0o7777 & !denied_rights(folder);
     if mode == meta.mode() & 0o7777 || mode & STICKY != 0 {
@@ -79,6 +79,8 @@ mod tests {
             create(&new).unwrap();
             assert_eq!(mode(&new) & !file & 0o057, 0, "{before:o}");
             restrict(dir.path()).unwrap();
+            assert_eq!(mode(&old), 0o644);
+            restrict_files_in(dir.path()).unwrap();
 
             assert_eq!((mode(dir.path()), mode(&old)), (folder, file), "{before:o}");
         }

@@ -179,7 +179,11 @@ class Handler(http.server.BaseHTTPRequestHandler):
             case "POST" if "uploads" in query:
                 return Response(body=f"<Result><UploadId>{uuid.uuid4().hex}</UploadId></Result>".encode())
             case "POST" if "uploadId" in query:
-                return self.put(key, b"".join(part for _, part in sorted(uploads.pop(query["uploadId"], {}).items())))
+                response = self.put(key, b"".join(part for _, part in sorted(uploads.get(query["uploadId"], {}).items())))
+                # The client may repeat a request that has failed.
+                if response.status == 200:
+                    uploads.pop(query["uploadId"], None)
+                return response
             case "POST" if "delete" in query:
                 names = re.findall("<Key>(.*?)</Key>", body.decode())
                 for name in names:

@@ -130,7 +130,7 @@ async fn write(
     if is_private {
         // RocksDB must not create or delete files meanwhile.
         drop(target);
-        private_files::restrict(directory).map_err(|error| bad(&error))?;
+        private_files::restrict_files_in(directory).map_err(|error| bad(&error))?;
     }
     fs::remove_file(note).map_err(|error| bad(&error))?;
     if has_tidb {

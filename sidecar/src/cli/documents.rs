@@ -230,7 +230,7 @@ mod tests {
             "# Objects of an archive\n\n<!-- Generated from archive/src/layout.rs. -->\n\n\
              `archive ls` shows these names. The first matching row applies, and `*` stands for any text. The last columns say whether \
              `archive copy` and `archive repair` transfer an object. \"Own\" means that the destination writes its own, and \"Partly\" that it gets those which it needs.\n\n\
-             An object above its limit counts as damaged, and is not read as a whole.\n\n\
+             An object above its limit is refused by name. Move it out of the archive, which then treats it as lost.\n\n\
              | Path | Name | Content | Limit (MiB) | Copied | Repaired |\n|---|---|---|--:|---|---|\n",
         );
         for row in pitr_archive::layout::OBJECTS {

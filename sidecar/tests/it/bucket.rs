@@ -322,8 +322,18 @@ fn answer(request: &Request, root: &Path, page: usize) -> Answer {
     if key.is_empty() {
         return (200, String::new(), listing(root, query, page));
     }
+    assert!(!query.contains("partNumber=2"), "an object is too large");
     let file = root.join(&key);
+    let if_match = request.headers.get("if-match");
     match request.method.as_str() {
+        // Uploads have one part, which becomes the object at once.
+        "POST" => {
+            let result = "<Result><UploadId>1</UploadId><ETag>1</ETag></Result>";
+            (200, String::new(), result.into())
+        }
+        "PUT" if if_match.is_some_and(|tag| tag != "\"1\"") => {
+            (412, String::new(), tactless(request))
+        }
         "PUT" if request.headers.contains_key("if-none-match") && file.exists() => {
             (412, String::new(), tactless(request))
         }

@@ -72,6 +72,8 @@ async fn probe_exclusion(storage: &SharedStorage) -> Result<Result<(), Failure>,
         match storage.put_new(LOCK_PROBE, TEXT.into()).await {
             Ok(()) => {}
             Err(error) if error.kind == StorageErrorKind::AlreadyExists => return Ok(Ok(())),
+            // Another process has deleted the probe since it caused this refusal.
+            Err(error) if has_status(&error, &[409, 412]) => return Ok(Ok(())),
             Err(error) if error.is_unconditional() => return unmet(&error.detail),
             Err(error) => return Err(error),
         }
@@ -98,7 +100,7 @@ async fn probe_replacement(storage: &SharedStorage) -> Result<Result<(), Failure
 /// Cloudflare R2 and Google allow one write a second to each name, which the client's quick retries may not outlast.
 async fn rewrite(storage: &SharedStorage, path: &str, data: Payload) -> Result<(), StorageError> {
     match storage.put(path, data.clone()).await {
-        Err(error) if error.detail.contains("status code: 429") => {
+        Err(error) if has_status(&error, &[429]) => {
             tokio::time::sleep(Duration::from_secs(1)).await;
             storage.put(path, data).await
         }
@@ -129,21 +131,19 @@ fn expect(result: Result<bool, StorageError>, defect: &'static str) -> Result<()
     }
 }
 
+/// Has a name of its own, because other processes may probe at the same time, and a known name shows no lag of listings.
 struct ProbeObject<'a> {
     storage: &'a SharedStorage,
     path: String,
-    /// Where nothing can be deleted, all processes use one name, so that probes do not accumulate.
-    is_shared: bool,
+    can_delete: bool,
 }
 
 impl<'a> ProbeObject<'a> {
     fn new(storage: &'a SharedStorage, can_delete: bool) -> Self {
-        let own_path =
-            can_delete.then(|| format!("{SPEED_TEST_PREFIX}{}", Uuid::new_v4().simple()));
         ProbeObject {
             storage,
-            path: own_path.unwrap_or_else(|| LOCK_PROBE.to_owned()),
-            is_shared: !can_delete,
+            path: format!("{SPEED_TEST_PREFIX}{}", Uuid::new_v4().simple()),
+            can_delete,
         }
     }
 
@@ -153,14 +153,11 @@ impl<'a> ProbeObject<'a> {
         };
         // A storage that has gone away meanwhile has no defect.
         let reachable = self.storage.head(&self.path).await;
-        if !self.is_shared {
-            let _ = self.storage.delete(&self.path).await;
-        }
+        let _ = self.storage.delete(&self.path).await;
         reachable?;
 
         let what = match error {
-            Some(error) if error.kind == StorageErrorKind::PermissionDenied => return Err(error),
-            Some(error) if error.kind == StorageErrorKind::NoSpace => return Err(error),
+            Some(error) if !shows_defect(&error) => return Err(error),
             Some(error) => format!("{defect}: {}", error.detail),
             None => defect.to_owned(),
         };
@@ -170,24 +167,23 @@ impl<'a> ProbeObject<'a> {
 
     async fn find_defect(&self) -> Result<(), Defect> {
         let (storage, path) = (self.storage, self.path.as_str());
-        let mut previous = Bytes::new();
-        let first = self.write_and_read(|data| data, &mut previous).await;
+        let first = self.write_and_read(|data| data).await;
         expect(first, "a new object cannot be read at once")?;
         let listed = self.is_listed().await;
         expect(listed, "a listing does not show a new object at once")?;
-        let second = self.write_and_read(|data| data, &mut previous).await;
+        let second = self.write_and_read(|data| data).await;
         expect(
             second,
             "a read returns the old content of a replaced object",
         )?;
 
         let range = storage.get_range(path, 10..20).await;
-        let range = range.map(|bytes| bytes == TEXT[10..20]);
-        expect(range, "a range of bytes cannot be read")?;
-        let parts = self.write_and_read(Payload::in_parts, &mut previous).await;
+        let is_exact = range.map(|bytes| bytes == TEXT[10..20]);
+        expect(is_exact, "a range of bytes cannot be read")?;
+        let parts = self.write_and_read(Payload::in_parts).await;
         expect(parts, "multipart uploads do not work")?;
 
-        if self.is_shared {
+        if !self.can_delete {
             return Ok(());
         }
         let deleted = async {
@@ -197,24 +193,29 @@ impl<'a> ProbeObject<'a> {
         expect(deleted.await, "a deleted object is still found or listed")
     }
 
-    /// Returns whether a read shows the write, or a later one of another process.
-    async fn write_and_read(
-        &self,
-        method: fn(Payload) -> Payload,
-        previous: &mut Bytes,
-    ) -> Result<bool, StorageError> {
+    /// Returns whether a read shows the write.
+    async fn write_and_read(&self, method: fn(Payload) -> Payload) -> Result<bool, StorageError> {
         let content = Bytes::from(format!("{TEXT}{}\n", Uuid::new_v4()));
-        let payload = method(content.clone().into());
-        rewrite(self.storage, &self.path, payload).await?;
-        let found = if_exists(self.storage.get(&self.path).await)?;
-        let stale = std::mem::replace(previous, content);
-        Ok(found.is_some_and(|found| found == *previous || (self.is_shared && found != stale)))
+        rewrite(self.storage, &self.path, method(content.clone().into())).await?;
+        Ok(if_exists(self.storage.get(&self.path).await)? == Some(content))
     }
 
     async fn is_listed(&self) -> Result<bool, StorageError> {
         let listed = self.storage.list(&self.path).await?;
         Ok(listed.iter().any(|object| object.path == self.path))
     }
+}
+
+/// Permissions, a lack of space and overload have their own advice.
+fn shows_defect(error: &StorageError) -> bool {
+    use StorageErrorKind::{NoSpace, PermissionDenied};
+    !matches!(error.kind, PermissionDenied | NoSpace)
+        && !has_status(error, &[429, 500, 502, 503, 504])
+}
+
+fn has_status(error: &StorageError, statuses: &[u16]) -> bool {
+    let is_named = |status| error.detail.contains(&format!("status code: {status}"));
+    statuses.iter().any(is_named)
 }
 
 #[cfg(test)]

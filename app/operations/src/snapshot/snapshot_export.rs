@@ -24,7 +24,7 @@ use pitr_archive::verdict::Grade;
 use pitr_failure::restore::restore_failure;
 use pitr_failure::{Code, Failure, NextCommand, advice, command};
 use pitr_format::cipher::DataKey;
-use pitr_format::object_name::{BACKUP_LOCK, snapshot_file};
+use pitr_format::object_name::{BACKUP_LOCK, BACKUP_META, SNAPSHOT_HEAD, snapshot_file};
 use pitr_format::sha256::Sha256;
 use pitr_format::{Ts, lock};
 use pitr_foundation::storage::{if_exists, is_inside, private_files};
@@ -144,7 +144,9 @@ impl Export {
         (head.made_from, head.key_id) = (None, key.map(DataKey::id));
         self.begin(&head).await?;
         let is_decrypted = key_id.is_some() && key.is_none();
-        self.restrict_if(is_decrypted)?;
+        if is_decrypted {
+            self.restrict(["", "tikv-pitr", SNAPSHOT_HEAD, BACKUP_LOCK])?;
+        }
         copied
             .total
             .store(meta.files.iter().map(|file| file.size).sum(), Relaxed);
@@ -173,7 +175,10 @@ impl Export {
         }
         let written_by = format!("tikv-pitr {}", env!("CARGO_PKG_VERSION"));
         snapshot_folders::publish(&self.to, "", &meta, &written_by, key).await?;
-        self.restrict_if(is_decrypted)?;
+        if is_decrypted {
+            let files = meta.files.iter().map(|file| snapshot_file("", &file.name));
+            self.restrict(files.chain([BACKUP_META.to_owned()]))?;
+        }
         // As every reader will.
         base::open_alone(&self.to, key).await?;
         Ok(ExportedSnapshot {
@@ -187,13 +192,16 @@ impl Export {
         })
     }
 
-    /// Makes a copy in a directory private.
-    fn restrict_if(&self, is_decrypted: bool) -> Result<(), Failure> {
-        match Location::parse(&self.to.uri()) {
-            Ok(Location::Local(directory)) if is_decrypted => private_files::restrict(&directory)
-                .map_err(|error| Failure::of_path(Code::CannotWriteFile, &directory, error)),
-            _ => Ok(()),
+    /// Makes these parts of a copy in a directory private. The directory may have other files too.
+    fn restrict(&self, names: impl IntoIterator<Item: AsRef<Path>>) -> Result<(), Failure> {
+        let Ok(Location::Local(directory)) = Location::parse(&self.to.uri()) else {
+            return Ok(());
+        };
+        for path in names.into_iter().map(|name| directory.join(name)) {
+            private_files::restrict(&path)
+                .map_err(|error| Failure::of_path(Code::CannotWriteFile, &path, error))?;
         }
+        Ok(())
     }
 
     /// The copy has no catalog, so its restores could not report a defect.

@@ -73,6 +73,7 @@ impl Staging {
     /// Lets only the owner read the export.
     pub fn make_private(&mut self) -> Result<(), Failure> {
         self.is_private = true;
+        private_files::restrict(&self.folder).map_err(cannot_write(&self.folder))?;
         private_files::restrict(&self.dir).map_err(cannot_write(&self.dir))
     }
 
@@ -97,7 +98,7 @@ impl Staging {
     pub fn publish(mut self, metadata: &str) -> Result<(), Failure> {
         let metadata = self.write(METADATA, metadata)?;
         if self.is_private {
-            private_files::restrict(&self.folder).map_err(cannot_write(&self.folder))?;
+            private_files::restrict_files_in(&self.folder).map_err(cannot_write(&self.folder))?;
         }
         self.record_names()?;
         for files in [&self.data_files, &self.schema_files] {

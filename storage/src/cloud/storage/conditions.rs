@@ -10,7 +10,7 @@
 use std::sync::OnceLock;
 
 use object_store::{PutMode, PutOptions, UpdateVersion};
-use pitr_format::object_name::{BACKUP_LOCK, LOCK_PROBE};
+use pitr_format::object_name::{BACKUP_LOCK, BACKUP_META, LOCK_PROBE};
 
 use super::CloudStorage;
 use super::transport::ForbidOverwrite;
@@ -75,13 +75,19 @@ impl CloudStorage {
     /// before the bucket lost its conditional writes. The probe always gets the server's answer.
     async fn create_unconditionally(&self, path: &str, data: &Payload) -> Result<()> {
         let context = self.objects.context("write", path);
-        if path == LOCK_PROBE || self.objects.head(BACKUP_LOCK).await?.is_none() {
+        if path == LOCK_PROBE || !self.has_begun().await? {
             return Err(context.fail(StorageErrorKind::InvalidConfig, UNCONDITIONAL));
         }
         if self.objects.head(path).await?.is_some() {
             return Err(context.fail(StorageErrorKind::AlreadyExists, "it was not replaced"));
         }
         self.put_whole(path, data, PutMode::Overwrite).await
+    }
+
+    /// Either object suffices, so that the loss of one does not stop the log.
+    async fn has_begun(&self) -> Result<bool> {
+        Ok(self.objects.head(BACKUP_LOCK).await?.is_some()
+            || self.objects.head(BACKUP_META).await?.is_some())
     }
 
     /// Writes an object that must have the `expected` content. Where the server cannot guarantee that, the error is
