@@ -115,6 +115,8 @@ fn the_range_delete_of_our_own_restore_is_no_unlogged_change() {
     assert_eq!(removed.code, 0, "{}", removed.stderr);
     let is_counted = || !logged.stored_counters().unwrap().contains("\"deletes\":0");
     wait_until("the coordinator has read the range delete", is_counted);
+    // `gaps` ends at the checkpoint.
+    logged.cluster.wait_checkpoint(logged.client.now());
     sidecar.stop();
     let gaps = logged.run(&["gaps"]).stdout;
     assert!(

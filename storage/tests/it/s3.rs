@@ -168,7 +168,7 @@ async fn a_server_that_ignores_if_match_replaces_nothing() {
 
     assert_eq!(replaced.unwrap_err().kind, StorageErrorKind::InvalidConfig);
     assert_eq!(storage.get("claim").await.unwrap(), "first");
-    assert_eq!(server.keys(), ["claim"]);
+    assert_eq!(server.keys(), ["logs/a b/claim"]);
 }
 
 #[tokio::test]
