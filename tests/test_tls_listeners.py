@@ -10,7 +10,7 @@ import subprocess
 import tempfile
 import unittest
 
-import grpc
+import grpc  # type: ignore[import-untyped]
 
 from harness.parts import Cluster, Volume
 from harness.ports import free_port

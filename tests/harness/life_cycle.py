@@ -69,7 +69,7 @@ class WithBucket(unittest.TestCase):
 
     def check(self) -> dict[str, str]:
         """What `check` has found about the bucket, by verdict."""
-        findings = self.json("check", "-u", self.source.pd, "-s", self.url, ends=(0, 20, 21, 22))["findings"]
+        findings = self.json("check", "-u", self.source.pd, "-s", self.url, ends=(0, 11, 20, 21, 22))["findings"]
         found: dict[str, str] = {}
         for finding in findings:
             if "s3://" in finding["name"]:

@@ -11,8 +11,6 @@
 //!
 //! The storage client has a substitute for two more: the replacement of an unchanged object, and a listing that begins after a name.
 
-use std::time::Duration;
-
 use bytes::Bytes;
 use pitr_archive::inspect::SPEED_TEST_PREFIX;
 use pitr_failure::{Code, Failure};
@@ -86,7 +84,7 @@ async fn probe_exclusion(storage: &SharedStorage) -> Result<Result<(), Failure>,
 /// Writes twice, because a probe that was left behind may be older than the bucket's retention period.
 async fn probe_replacement(storage: &SharedStorage) -> Result<Result<(), Failure>, StorageError> {
     for _ in 0..2 {
-        match rewrite(storage, LOCK_PROBE, TEXT.into()).await {
+        match storage.put(LOCK_PROBE, TEXT.into()).await {
             Err(error) if error.kind == StorageErrorKind::PermissionDenied => {
                 let failure = Failure::from_error(Code::OverwriteForbidden, &error);
                 return Ok(Err(failure.at(error.uri)));
@@ -95,17 +93,6 @@ async fn probe_replacement(storage: &SharedStorage) -> Result<Result<(), Failure
         }
     }
     Ok(Ok(()))
-}
-
-/// Cloudflare R2 and Google allow one write a second to each name, which the client's quick retries may not outlast.
-async fn rewrite(storage: &SharedStorage, path: &str, data: Payload) -> Result<(), StorageError> {
-    match storage.put(path, data.clone()).await {
-        Err(error) if has_status(&error, &[429]) => {
-            tokio::time::sleep(Duration::from_secs(1)).await;
-            storage.put(path, data).await
-        }
-        written => written,
-    }
 }
 
 async fn probe_deletion(storage: &SharedStorage) -> Result<(), Failure> {
@@ -196,7 +183,8 @@ impl<'a> ProbeObject<'a> {
     /// Returns whether a read shows the write.
     async fn write_and_read(&self, method: fn(Payload) -> Payload) -> Result<bool, StorageError> {
         let content = Bytes::from(format!("{TEXT}{}\n", Uuid::new_v4()));
-        rewrite(self.storage, &self.path, method(content.clone().into())).await?;
+        let payload = method(content.clone().into());
+        self.storage.put(&self.path, payload).await?;
         Ok(if_exists(self.storage.get(&self.path).await)? == Some(content))
     }
 

@@ -25,6 +25,9 @@ pub(super) const LARGE: u64 = 64 << 10;
 /// So much more than the usual time a large request may get.
 const MOST_PATIENT: u32 = 5;
 
+/// Cloudflare R2 and Google allow one write a second to each name. Without this, all retries can fall into that second.
+const THROTTLED_WRITE_PAUSE: Duration = Duration::from_millis(300);
+
 type Answer = Result<HttpResponse, HttpError>;
 
 /// Marks a write that OSS and COS must refuse if the object exists. Other servers ignore these headers, which are not signed.
@@ -64,9 +67,14 @@ impl HttpService for Client {
                 request.headers_mut().insert(name, forbidden);
             }
         }
+        let is_write = matches!(request.method().as_str(), "PUT" | "POST");
         let answer = self.answer(request).await?;
         match answer.status().as_u16() {
             501 => Err(not_implemented(answer).await),
+            429 if is_write => {
+                sleep(THROTTLED_WRITE_PAUSE).await;
+                Ok(answer)
+            }
             _ => Ok(answer),
         }
     }
