@@ -88,7 +88,7 @@ pub trait Storage: Send + Sync {
 
     /// Writes the object if none of that name exists, else [`StorageErrorKind::AlreadyExists`]
     /// and the old object is untouched. If the server rejects every condition, this [fails](StorageError::is_unconditional), except
-    /// in an archive that has a `backup.lock`: there, the check and the write are two steps.
+    /// in an archive that has a `backup.lock` or a `backupmeta`: there, the check and the write are two steps.
     async fn put_new(&self, path: &str, data: Payload) -> Result<()>;
 
     /// Replaces the object if it holds exactly `expected`, else [`StorageErrorKind::AlreadyExists`] and it stays
