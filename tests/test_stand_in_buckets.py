@@ -1,7 +1,7 @@
 """The life cycle of an archive on stand-ins for the vendors of S3 services, and the refusal of servers that break a promise of S3."""
 
 from harness import stand_in_buckets as services
-from harness.life_cycle import WithBucket
+from harness.life_cycle import ARCHIVE, WithBucket
 from harness.workplace import START_SECONDS, Failure
 
 
@@ -38,10 +38,19 @@ class Vendors(WithStandIn):
         self.bucket.is_versioned = True
         self.stop_serve()
         self.start_serve()
-        self.assert_restores(self.url, self.keep_logging(0))
+        at = self.keep_logging(0)
+        self.assert_restores(self.url, at)
         found = self.check()
         self.assertNotIn("fail", found)
         self.assertRegex(found.get("warn", ""), "versioning|conditional")
+
+        self.stop_serve()
+        keep = "keep", "before-upgrade", "-s", self.url, "--at", at
+        with self.assertRaisesRegex(Failure, "(?s)PITR1206.*versioning.*--single-writer"):
+            self.json(*keep)
+        self.log_start(self.source, "--single-writer")
+        self.json(*keep)
+        self.assertEqual(len(self.read_all(f"{ARCHIVE}/tikv-pitr/holds/before-upgrade")), 1)
 
     def test_tencent_cos(self) -> None:
         self.start(services.TencentCos)

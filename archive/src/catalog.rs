@@ -10,7 +10,7 @@ mod generations;
 
 use pitr_env::{Clock, back_off};
 use pitr_format::catalog::{self, ADDITIONS, CATALOG_DIR, CURRENT, Catalog, CatalogError};
-use pitr_storage::{Storage, StorageError};
+use pitr_storage::{Storage, StorageError, empty_if_oversized};
 
 pub(crate) use self::generations::contended;
 use self::generations::{CATALOG, newest};
@@ -188,7 +188,7 @@ async fn read_copy(
     clock: &dyn Clock,
     path: &str,
 ) -> Result<Option<Result<Catalog, Damage>>, ArchiveError> {
-    let bytes = match get(storage, clock, path, ATTEMPTS).await {
+    let bytes = match empty_if_oversized(get(storage, clock, path, ATTEMPTS).await) {
         Err(error) if error.is_not_found() => return Ok(None),
         read => read?,
     };

@@ -5,7 +5,7 @@ use std::cmp::Reverse;
 use pitr_env::Clock;
 use pitr_format::key_ring::{KEYS_DIR, KeyRing};
 use pitr_proto::encryptionpb::file_encryption_info::Mode;
-use pitr_storage::{Storage, StorageError, WriteKeys};
+use pitr_storage::{Storage, StorageError, WriteKeys, empty_if_oversized};
 
 use crate::catalog;
 use crate::damage::Damage;
@@ -46,8 +46,7 @@ pub async fn stored_key_rings(
         listed => listed?,
     };
     for object in listed {
-        match get(storage, clock, &object.path, ATTEMPTS)
-            .await
+        match empty_if_oversized(get(storage, clock, &object.path, ATTEMPTS).await)
             .map(|bytes| KeyRing::decode(&bytes))
         {
             Ok(Ok(ring)) => rings.push(ring),

@@ -14,7 +14,7 @@ use pitr_format::chain::ChainLink;
 use pitr_format::meta::{LogObject, outline};
 use pitr_format::object_name::{MetaName, TRUNCATE_SAFEPOINT};
 use pitr_format::{Cf, Ts, truncate_safepoint};
-use pitr_storage::{SharedStorage, StorageError, StorageErrorKind};
+use pitr_storage::{SharedStorage, StorageError, StorageErrorKind, empty_if_oversized};
 
 use crate::damage::Damage;
 use crate::fetch::{ATTEMPTS, get};
@@ -271,7 +271,7 @@ async fn reach(archive: &Archive, path: String, until: Ts) -> Result<(Reach, Ts)
 /// The log objects of an expired meta. There are none if it is gone, damaged, or in a tier that cannot be read: a [`Sweep`] finds those.
 pub async fn logs_of(archive: &Archive, path: &str) -> Result<Vec<LogObject>, StorageError> {
     let (storage, clock) = (archive.storage().as_ref(), archive.env().clock.as_ref());
-    match get(storage, clock, path, ATTEMPTS).await {
+    match empty_if_oversized(get(storage, clock, path, ATTEMPTS).await) {
         Ok(bytes) => Ok(outline(&bytes).map(|(_, logs)| logs).unwrap_or_default()),
         Err(error) if error.is_not_found() || error.is_archived() => Ok(Vec::new()),
         Err(error) => Err(error),

@@ -15,7 +15,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use pitr_format::object_name::checkpoint_path;
 use pitr_format::{Class, EncodedRange, Ts, checkpoint_ts};
-use pitr_storage::{SharedStorage, StorageError};
+use pitr_storage::{SharedStorage, StorageError, empty_if_oversized};
 
 use crate::env::Env;
 use crate::flush::generation::FlushedProof;
@@ -182,7 +182,8 @@ impl Publisher {
         sink: Arc<dyn ProgressSink>,
         env: &Env,
     ) -> Result<Self, PublishError> {
-        let object = match storage.get(&checkpoint_path(config.store_id)).await {
+        let object = match empty_if_oversized(storage.get(&checkpoint_path(config.store_id)).await)
+        {
             // Bytes of another length are no checkpoint: the next write replaces them.
             Ok(bytes) => checkpoint_ts::decode(&bytes).unwrap_or(Ts::ZERO),
             Err(error) if error.is_not_found() => Ts::ZERO,

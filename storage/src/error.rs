@@ -4,6 +4,7 @@
 use std::error::Error as StdError;
 use std::io;
 
+use bytes::Bytes;
 use pitr_format::Class;
 
 use crate::refusal::{self, ARCHIVED, RETAINED};
@@ -64,7 +65,7 @@ const NO_KEY: &str = "the archive is encrypted, and no key was specified";
 pub(crate) const UNCONDITIONAL: &str =
     "the storage rejects conditional writes, as Alibaba OSS does in a bucket with versioning";
 /// How the detail of [`StorageError::is_oversized`] begins.
-pub(crate) const OVERSIZED: &str = "the object is too large";
+const OVERSIZED: &str = "the object is too large";
 
 /// Omits the kind where it would mislead. A key, for example, is not a property of the storage.
 fn reason(kind: StorageErrorKind, action: &str, detail: &str) -> String {
@@ -87,7 +88,31 @@ pub fn if_exists<T>(result: Result<T, StorageError>) -> Result<Option<T>, Storag
     }
 }
 
+/// For the read of a record that is never empty, so that its reader treats an oversized one like any other damage.
+pub fn empty_if_oversized(read: Result<Bytes, StorageError>) -> Result<Bytes, StorageError> {
+    match read {
+        Err(error) if error.is_oversized() => {
+            tracing::warn!("{error}");
+            Ok(Bytes::new())
+        }
+        read => read,
+    }
+}
+
 impl StorageError {
+    /// The answer of [`Storage::get`](crate::Storage::get) for an object of `size` bytes that exceeds its `limit`.
+    pub fn oversized(path: &str, uri: String, size: u64, limit: u64) -> Self {
+        StorageError {
+            kind: StorageErrorKind::OutOfRange,
+            action: "read",
+            path: path.to_owned(),
+            uri,
+            detail: format!(
+                "{OVERSIZED}: it has {size} bytes, and the limit for its kind is {limit}; move it out of the archive, which then treats it as lost"
+            ),
+        }
+    }
+
     /// The answer of [`Storage::replace`](crate::Storage::replace) where the backend has no such operation. `uri`: where the
     /// storage is.
     pub fn no_replace(path: &str, uri: String) -> Self {

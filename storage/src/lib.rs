@@ -34,6 +34,8 @@ pub mod private_files;
 pub mod redact;
 mod refusal;
 mod shared_folder;
+#[doc(hidden)]
+pub mod single_writer;
 mod size_limits;
 
 use std::ops::Range;
@@ -44,7 +46,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 
 pub use cloud::CloudOptions;
-pub use error::{StorageError, StorageErrorKind, if_exists};
+pub use error::{StorageError, StorageErrorKind, empty_if_oversized, if_exists};
 pub use keys::{ArchiveKeys, SharedKeys, WriteKeys};
 pub use location::{Location, backend_of_url, open_backend, open_existing_url, open_url};
 pub use payload::{MAX_BUFFERED, MAX_PIECE, Payload, PayloadPart, Pieces, Segment};
@@ -93,7 +95,7 @@ pub trait Storage: Send + Sync {
 
     /// Replaces the object if it holds exactly `expected`, else [`StorageErrorKind::AlreadyExists`] and it stays
     /// untouched: of several who try at once one succeeds. After an error that may have come behind the effect, read
-    /// it. A backend without such an operation, as a directory, returns [`StorageError::no_replace`], which is the default.
+    /// it. An oversized object counts as empty. A backend without such an operation, as a directory, returns [`StorageError::no_replace`], which is the default.
     async fn replace(&self, path: &str, expected: &[u8], data: Payload) -> Result<()> {
         let _ = (expected, data);
         Err(StorageError::no_replace(path, self.uri()))

@@ -11,7 +11,7 @@ use object_store::{
     GetOptions, GetRange, GetResult, ObjectMeta, ObjectStore, ObjectStoreExt, UpdateVersion,
 };
 
-use crate::error::{Context, OVERSIZED, StorageErrorKind};
+use crate::error::{Context, StorageError, StorageErrorKind, empty_if_oversized};
 use crate::{ObjectInfo, ObjectVersion, Result, name, size_limit};
 
 /// Smaller objects are read without a test of the available memory.
@@ -49,10 +49,8 @@ pub(crate) fn version_of(meta: &ObjectMeta) -> String {
 async fn read_whole(answer: GetResult, context: Context<'_>) -> Result<Bytes> {
     let size = answer.meta.size;
     if let Some(limit) = size_limit(context.path).filter(|limit| size > *limit) {
-        let detail = format!(
-            "{OVERSIZED}: it has {size} bytes, and the limit for its kind is {limit}; move it out of the archive, which then treats it as lost"
-        );
-        return Err(context.fail(StorageErrorKind::OutOfRange, detail));
+        let uri = context.uri.to_owned();
+        return Err(StorageError::oversized(context.path, uri, size, limit));
     }
     // A failed allocation in `object_store` would abort the process.
     let capacity = usize::try_from(size).unwrap_or(usize::MAX);
@@ -103,7 +101,7 @@ impl ObjectReader {
             e_tag: answer.meta.e_tag.clone(),
             version: answer.meta.version.clone(),
         };
-        let found = read_whole(answer, context).await?;
+        let found = empty_if_oversized(read_whole(answer, context).await)?;
         match found == expected {
             true => Ok(version),
             false => Err(context.fail(StorageErrorKind::AlreadyExists, "it was changed")),

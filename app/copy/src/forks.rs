@@ -28,10 +28,11 @@ pub(crate) async fn compare(
     if !found.is_one_history() {
         return Ok(found);
     }
-    let recorded: History = match copy.storage().get(&path(copy)).await {
-        Err(error) if error.is_not_found() => return Ok(found),
-        read => serde_json::from_slice(&read?).unwrap_or_default(),
-    };
+    let recorded: History =
+        match pitr_storage::empty_if_oversized(copy.storage().get(&path(copy)).await) {
+            Err(error) if error.is_not_found() => return Ok(found),
+            read => serde_json::from_slice(&read?).unwrap_or_default(),
+        };
     let is_continued = Box::pin(evidence::has_witness(&recorded, source)).await?;
     Ok(if is_continued {
         found

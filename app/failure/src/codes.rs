@@ -261,7 +261,7 @@ codes! {
         title: "The storage does not support conditional writes",
         cause: "The storage ignores or rejects `If-None-Match`. Alibaba OSS and Tencent COS have a substitute, but only in a bucket that never had versioning.",
         effect: "Nothing was changed. Two tasks started in the same location would not detect each other, and their logs would be mixed.",
-        action: "Use a storage that supports conditional writes. For a log, you can instead make sure that no other task ever uses this URL, and start the log with `tikv-pitr log start -u PD:2379 --task-name NAME -s URL --single-writer`."
+        action: "Use a storage that supports conditional writes. For a log, you can instead make sure that no other task ever uses this URL, and confirm that with `tikv-pitr log start -u PD:2379 --task-name NAME -s URL --single-writer`, also if the task is running."
     }
     ObjectArchived = 1207 => Conflict {
         title: "An object is in an archive tier",

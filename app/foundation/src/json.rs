@@ -7,7 +7,7 @@
 
 use std::time::Duration;
 
-use pitr_storage::{SharedStorage, StorageError, StorageErrorKind};
+use pitr_storage::{SharedStorage, StorageError, StorageErrorKind, empty_if_oversized};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;
@@ -27,7 +27,7 @@ pub async fn read<T: DeserializeOwned>(
     storage: &SharedStorage,
     path: &str,
 ) -> Result<Option<serde_json::Result<T>>, StorageError> {
-    let text = if_exists(storage.get(path).await)?;
+    let text = if_exists(empty_if_oversized(storage.get(path).await))?;
     Ok(text.map(|text| serde_json::from_slice(&text)))
 }
 

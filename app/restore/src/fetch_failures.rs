@@ -1,18 +1,31 @@
-//! Decides when a restore stops asking stores to fetch the files of a snapshot, and uploads them instead.
+//! Decides when a restore stops asking stores to fetch files, and uploads them instead.
 
 use std::collections::HashMap;
 use std::time::Duration;
 
+use pitr_cluster::import::ImportError;
+use pitr_failure::chain;
 use tokio::time::Instant;
+
+use super::stalls::is_disk_full;
 
 /// Fewer failures may be faults of single requests.
 const MAX_FAILURES: u32 = 3;
 /// Uploads are much slower, so a short outage of the storage must not decide the rest of a long restore.
 const RETRY_AFTER: Duration = Duration::from_secs(5 * 60);
 /// A fetch that fails after so long has hung, as behind a firewall that drops packets. Repeating it would stall the restore.
-pub(super) const HUNG_AFTER: Duration = Duration::from_secs(60);
+const HUNG_AFTER: Duration = Duration::from_secs(60);
 /// A store that hangs is tried again after this multiple of the time that it has wasted.
 const RETRY_FACTOR: u32 = 10;
+
+/// Returns whether an upload could succeed where a fetch has failed. It does not help a store that is down or full.
+pub(super) fn cannot_fetch(error: &ImportError, elapsed: Duration) -> bool {
+    match error {
+        ImportError::NotFetched { .. } => !is_disk_full(&chain(error)),
+        ImportError::Call { .. } => elapsed >= HUNG_AFTER,
+        _ => false,
+    }
+}
 
 #[derive(Default)]
 pub(super) struct FetchFailures {
@@ -38,12 +51,13 @@ impl FetchFailures {
     }
 
     pub fn record_failure(&mut self, store_id: u64, file: &str, elapsed: Duration) {
-        let weight = if elapsed < HUNG_AFTER {
-            1
-        } else {
-            MAX_FAILURES
-        };
-        *self.files.entry(file.to_owned()).or_default() += weight;
+        *self.files.entry(file.to_owned()).or_default() += weight(elapsed);
+        self.record_store_failure(store_id, elapsed);
+    }
+
+    /// For a file that has a new name in each attempt.
+    pub fn record_store_failure(&mut self, store_id: u64, elapsed: Duration) {
+        let weight = weight(elapsed);
         let count = match self.stores.get(&store_id) {
             Some(StoreFailures::Permanent) => return,
             Some(StoreFailures::InARow { count, .. }) => count + weight,
@@ -60,14 +74,26 @@ impl FetchFailures {
 
     /// Returns whether the store should not be asked for the file now.
     pub fn excludes(&self, store_id: u64, file: &str) -> bool {
-        let excludes_store = match self.stores.get(&store_id) {
+        self.excludes_store(store_id) || self.files.get(file) >= Some(&MAX_FAILURES)
+    }
+
+    /// Returns whether the store should not be asked for any file now.
+    pub fn excludes_store(&self, store_id: u64) -> bool {
+        match self.stores.get(&store_id) {
             Some(StoreFailures::Permanent) => true,
             Some(StoreFailures::InARow { count, retry_at }) => {
                 *count >= MAX_FAILURES && Instant::now() < *retry_at
             }
             None => false,
-        };
-        excludes_store || self.files.get(file) >= Some(&MAX_FAILURES)
+        }
+    }
+}
+
+fn weight(elapsed: Duration) -> u32 {
+    if elapsed < HUNG_AFTER {
+        1
+    } else {
+        MAX_FAILURES
     }
 }
 

@@ -8,7 +8,7 @@ use futures::future::try_join_all;
 use futures::{StreamExt, TryStreamExt};
 use parking_lot::Mutex;
 use pitr_archive::fetch::ATTEMPTS;
-use pitr_cluster::import::{ImportClient, ImportError};
+use pitr_cluster::import::ImportClient;
 use pitr_cluster::pd::Region;
 use pitr_env::SystemClock;
 use pitr_failure::{Failure, chain};
@@ -24,8 +24,8 @@ use tokio::sync::OnceCell;
 use tokio::time::Instant;
 
 use super::checks::region_of_each_store;
-use super::fetch_failures::{FetchFailures, HUNG_AFTER};
-use super::stalls::{Stalls, is_disk_full};
+use super::fetch_failures::{FetchFailures, cannot_fetch};
+use super::stalls::Stalls;
 use super::store_access::{Probe, StoreAccess, sst_meta};
 
 /// Files that the stores of a region fetch at a time.
@@ -284,13 +284,7 @@ impl<'a> SnapshotFetch<'a> {
             Err(error) => error,
         };
         let mut refusal = self.access.refused(&error);
-        // An upload does not help a store that is down or full.
-        let cannot_fetch = match error {
-            ImportError::NotFetched { .. } => !is_disk_full(&refusal.message),
-            ImportError::Call { .. } => began.elapsed() >= HUNG_AFTER,
-            _ => false,
-        };
-        if cannot_fetch {
+        if cannot_fetch(&error, began.elapsed()) {
             let mut failures = self.failures.lock();
             failures.record_failure(store_id, &file.name, began.elapsed());
             if failures.excludes(store_id, &file.name) {

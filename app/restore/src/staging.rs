@@ -16,7 +16,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::try_join_all;
 use pitr_authority::process::ProcessName;
-use pitr_cluster::import::ImportClient;
+use pitr_cluster::import::{ImportClient, ImportError};
 use pitr_cluster::pd::Region;
 use pitr_env::SystemRandom;
 use pitr_failure::{Code, Failure, chain};
@@ -38,6 +38,8 @@ use tokio::time::{Instant, timeout};
 use uuid::Uuid;
 
 use super::checks::region_of_each_store;
+use super::fetch_failures::{FetchFailures, cannot_fetch};
+use super::stalls::Stalls;
 use super::store_access::{Probe, StoreAccess};
 
 /// Every name of ours begins so.
@@ -143,15 +145,18 @@ pub struct Staged<'a> {
     signed_at: Mutex<Option<Instant>>,
     /// A write that was cancelled may go on; its object must not appear behind the removal.
     is_over: Arc<AtomicBool>,
+    failures: parking_lot::Mutex<FetchFailures>,
+    stalls: Arc<Stalls>,
 }
 
 impl<'a> Staged<'a> {
     /// For a restore that is registered in the target's PD.
-    pub fn new(
+    pub(super) fn new(
         staging: &'a Staging,
         cluster: &'a Cluster,
         import: ImportClient,
         restored: Ts,
+        stalls: Arc<Stalls>,
     ) -> Self {
         Staged {
             staging,
@@ -161,6 +166,8 @@ impl<'a> Staged<'a> {
             run: format!("{OURS}{}-", Uuid::new_v4()),
             signed_at: Mutex::default(),
             is_over: Arc::default(),
+            failures: parking_lot::Mutex::default(),
+            stalls,
         }
     }
 
@@ -188,6 +195,13 @@ impl<'a> Staged<'a> {
         refusals.into_values().next().map_or(Ok(()), |what| {
             Err(Failure::new(Code::StagingNotRead, what).at(access.location().uri()))
         })
+    }
+
+    /// Returns false while a peer of the region cannot fetch, so that its files must be uploaded.
+    pub fn reaches(&self, region: &Region) -> bool {
+        let failures = self.failures.lock();
+        let mut peers = region.meta.peers.iter();
+        !peers.any(|peer| failures.excludes_store(peer.store_id))
     }
 
     /// Brings a file to every peer of its region, under the name that `meta` has.
@@ -221,8 +235,10 @@ impl<'a> Staged<'a> {
     async fn fetch(&self, store_id: u64, name: &str, meta: &SstMeta) -> Result<(), TargetError> {
         let access = &self.staging.access;
         let request = access.request(name, meta.clone(), self.restored);
-        let taken = self.import.download(store_id, request).await;
-        let taken = taken.map_err(|error| access.refused(&error))?;
+        let began = Instant::now();
+        let fetched = self.import.download(store_id, request).await;
+        let taken = fetched.map_err(|error| self.failed(store_id, &error, began.elapsed()))?;
+        self.failures.lock().record_success(store_id);
         if taken == meta.range {
             return Ok(());
         }
@@ -233,6 +249,23 @@ impl<'a> Staged<'a> {
         let (taken, given) = (shown(&taken), shown(&meta.range));
         let what = format!("store {store_id} read the keys {taken} from a file with {given}");
         Err(TargetError::new(Class::Permanent, what))
+    }
+
+    fn failed(&self, store_id: u64, error: &ImportError, elapsed: Duration) -> TargetError {
+        let refusal = self.staging.access.refused(error);
+        let mut failures = self.failures.lock();
+        if cannot_fetch(error, elapsed) {
+            failures.record_store_failure(store_id, elapsed);
+        }
+        if failures.excludes_store(store_id) {
+            let subject = format!("store {store_id} cannot fetch from the staging storage");
+            let warning = format!(
+                "{subject} ({}): its files are uploaded instead, without bloom filters",
+                refusal.message
+            );
+            self.stalls.warn_once(subject, warning);
+        }
+        refusal
     }
 
     fn name(&self, file: &Uuid) -> String {

@@ -199,3 +199,30 @@ pub(super) fn sst_meta(region: &Region, cf: &str, length: u64) -> SstMeta {
         ..SstMeta::default()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_requests_of_one_run_and_storage_share_a_cache_id_and_no_others_do() {
+        let id = |access: StoreAccess| {
+            let [first, second] = ["a", "b"].map(|name| {
+                let request = access.request(name, SstMeta::default(), Ts::new(1));
+                request.storage_cache_id
+            });
+            assert!(!first.is_empty() && first == second);
+            first
+        };
+        let backend = |url: &str| pitr_storage::backend_of_url(url).unwrap();
+        let own = || StoreAccess::new(backend("local:///a"), &CloudAccess::default(), None);
+        let of_worker = |url: &str, run: &str| {
+            id(StoreAccess::decode(&backend(url).encode_to_vec(), None, run).unwrap())
+        };
+
+        assert_ne!(id(own().unwrap()), id(own().unwrap()));
+        assert_eq!(of_worker("local:///a", "1"), of_worker("local:///a", "1"));
+        assert_ne!(of_worker("local:///a", "1"), of_worker("local:///a", "2"));
+        assert_ne!(of_worker("local:///a", "1"), of_worker("local:///b", "1"));
+    }
+}

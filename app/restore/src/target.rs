@@ -203,7 +203,7 @@ impl<'a> ClusterTarget<'a> {
 
     async fn bring(&self, region: &Region, file: &SstFile) -> Result<SstMeta, TargetError> {
         let meta = describe(region, file).await?;
-        if let Some(staged) = self.options.staged {
+        if let Some(staged) = self.options.staged.filter(|staged| staged.reaches(region)) {
             staged.bring(region, file, &meta).await?;
             return Ok(meta);
         }

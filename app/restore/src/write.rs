@@ -197,8 +197,10 @@ impl Work<'_> {
         let by_transactions = plan.volume.is_some()
             && transactions::are_needed(self.cluster, options.versions).await?;
         let staging = options.staging.as_ref().filter(|_| !by_transactions);
-        let staged = staging
-            .map(|staging| Staged::new(staging, self.cluster, import.clone(), plan.restored));
+        let staged = staging.map(|staging| {
+            let stalls = self.ledger.stalls.clone();
+            Staged::new(staging, self.cluster, import.clone(), plan.restored, stalls)
+        });
         let snapshot = options
             .snapshot_access
             .as_ref()

@@ -104,8 +104,19 @@ pub async fn refuse_lost_ranges(archive: &Archive) -> Result<(), Failure> {
 
 /// Claims an empty storage with `backup.lock`. A single writer needs no conditional write for that.
 pub async fn claim(storage: &SharedStorage, is_single_writer: bool) -> Result<(), Failure> {
-    let written = put_lock(storage, lock::TEXT, is_single_writer).await;
+    let text = if is_single_writer {
+        lock::SINGLE_WRITER_TEXT
+    } else {
+        lock::TEXT
+    };
+    let written = put_lock(storage, text, is_single_writer).await;
     written.map_err(claimed)
+}
+
+/// Records `--single-writer` in an archive that was begun without it.
+pub async fn record_single_writer(storage: &SharedStorage) -> Result<(), Failure> {
+    let text = lock::SINGLE_WRITER_TEXT;
+    Ok(storage.put(object_name::BACKUP_LOCK, text.into()).await?)
 }
 
 /// Writes `backup.lock` unless it exists. With it, a storage without conditional writes accepts the other objects too.

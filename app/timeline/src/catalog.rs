@@ -18,7 +18,7 @@ use pitr_format::object_name::{SNAPSHOT_HEAD, snapshot_file};
 use pitr_format::snapshot_meta::SnapshotMeta;
 use pitr_format::start_probe::StartProbe;
 use pitr_foundation::ranges::RawRange;
-use pitr_storage::{SharedStorage, StorageError};
+use pitr_storage::{SharedStorage, StorageError, empty_if_oversized};
 use tokio::time::timeout;
 
 use super::archive::refuse_lost_ranges;
@@ -360,7 +360,7 @@ pub async fn read_optional(
     storage: &SharedStorage,
     path: &str,
 ) -> Result<Option<Bytes>, StorageError> {
-    match storage.get(path).await {
+    match empty_if_oversized(storage.get(path).await) {
         Err(error) if error.is_not_found() || error.is_archived() => Ok(None),
         read => read.map(Some),
     }

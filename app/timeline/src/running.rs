@@ -23,7 +23,7 @@ use pitr_failure::{Code, Failure};
 use pitr_format::lock;
 use pitr_foundation::json;
 use pitr_foundation::storage::if_exists;
-use pitr_storage::{SharedStorage, StorageError, StorageErrorKind};
+use pitr_storage::{SharedStorage, StorageError, StorageErrorKind, empty_if_oversized};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
@@ -117,7 +117,7 @@ impl Standing {
         path: String,
         now: Timestamp,
     ) -> Result<Option<Standing>, Failure> {
-        let found = if_exists(storage.get(&path).await)?;
+        let found = if_exists(empty_if_oversized(storage.get(&path).await))?;
         Ok(found.map(|bytes| Standing {
             path,
             content: Content::decode(&bytes, now),

@@ -16,7 +16,7 @@ use pitr_format::object_name::{FILE_DIGESTS, SNAPSHOT_SUMMARY};
 use pitr_foundation::storage::if_exists;
 use pitr_restore_worker::base::Base;
 use pitr_restore_worker::restore::KnownFiles;
-use pitr_storage::StorageError;
+use pitr_storage::{StorageError, empty_if_oversized};
 use tokio::time::timeout;
 use uuid::Uuid;
 
@@ -47,7 +47,7 @@ pub async fn read(snapshot: &Base) -> KnownFiles {
 /// The summary in a folder of the same archive, decrypted with the key of `snapshot`. Only the storage can fail this.
 pub async fn load(snapshot: &Base, folder: &str) -> Result<KnownFiles, StorageError> {
     let path = path(folder);
-    let stored = if_exists(snapshot.storage.get(&path).await)?;
+    let stored = if_exists(empty_if_oversized(snapshot.storage.get(&path).await))?;
     let summary = stored.map(|stored| or_empty(decode(snapshot, &stored), &path));
     Ok(summary.unwrap_or_default().watching(is_mark))
 }
@@ -66,7 +66,7 @@ pub fn decode(snapshot: &Base, stored: &[u8]) -> Option<KnownFiles> {
 /// Reads [`FILE_DIGESTS`], in which a derived snapshot has the scan digest of each single file.
 pub async fn read_digests(snapshot: &Base) -> Result<FileDigests, StorageError> {
     let path = format!("{}{FILE_DIGESTS}", snapshot.folder);
-    let bytes = if_exists(snapshot.storage.get(&path).await)?;
+    let bytes = if_exists(empty_if_oversized(snapshot.storage.get(&path).await))?;
     let decode = |bytes: Bytes| or_empty(FileDigests::decode(&bytes), &path);
     Ok(bytes.map(decode).unwrap_or_default())
 }

@@ -7,7 +7,7 @@ use pitr_format::catalog::{CATALOG_DIR, Catalog};
 use pitr_format::ingested::{INGESTED_DIR, Ingested};
 use pitr_format::migration::{Compaction, Moved};
 use pitr_format::{EncodedRange, Ts};
-use pitr_storage::Storage;
+use pitr_storage::{Storage, empty_if_oversized};
 
 use super::map::Stretch;
 use crate::catalog;
@@ -163,7 +163,7 @@ async fn ingested_with(
         if known.as_ref().is_some_and(|note| note.end.is_some()) {
             continue;
         }
-        let bytes = get(storage, clock, &object.path, ATTEMPTS).await?;
+        let bytes = empty_if_oversized(get(storage, clock, &object.path, ATTEMPTS).await)?;
         match (known, Ingested::decode(&bytes)) {
             (Some(known), stored) => known.end = stored.ok().and_then(|note| note.end),
             (None, stored) => notes.push(stored.map_err(|error| Damage::new(&object.path, error))?),

@@ -11,7 +11,9 @@ use pitr_format::meta_index::{
     IndexError, IndexPartName, IndexedMeta, PartReader, PartWriter, position,
 };
 use pitr_format::object_name::META_DIR;
-use pitr_storage::{ObjectVersion, SharedStorage, StorageError, StorageErrorKind, if_exists};
+use pitr_storage::{
+    ObjectVersion, SharedStorage, StorageError, StorageErrorKind, empty_if_oversized, if_exists,
+};
 
 use super::key_reader::Section;
 use super::key_writer::add_section;
@@ -427,7 +429,9 @@ impl Writer<'_> {
 
     async fn get(&self, path: &str) -> Result<Option<Bytes>, StorageError> {
         let (storage, clock) = (self.storage.as_ref(), self.env.clock.as_ref());
-        if_exists(get(storage, clock, path, ATTEMPTS).await)
+        if_exists(empty_if_oversized(
+            get(storage, clock, path, ATTEMPTS).await,
+        ))
     }
 }
 

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use pitr_env::SystemClock;
 use pitr_format::catalog::Catalog;
 use pitr_format::claim::{self, Claim};
-use pitr_storage::{Storage, StorageError, StorageErrorKind};
+use pitr_storage::{Storage, StorageError, StorageErrorKind, empty_if_oversized};
 
 use crate::catalog;
 use crate::error::ArchiveError;
@@ -48,7 +48,7 @@ impl StandingClaim {
             let Some(version) = StandingClaim::newest(storage).await? else {
                 return Ok(None);
             };
-            match storage.get(&claim::path(version)).await {
+            match empty_if_oversized(storage.get(&claim::path(version)).await) {
                 Ok(bytes) => return Ok(Some((version, bytes))),
                 // Replaced by a newer one between the two calls.
                 Err(error) if error.is_not_found() => {}

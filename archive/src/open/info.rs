@@ -9,7 +9,7 @@ use pitr_format::catalog::Catalog;
 use pitr_format::claim::Claim;
 use pitr_format::start_probe::StartProbe;
 use pitr_format::{checkpoint_ts, migration, object_name, start_probe, truncate_safepoint};
-use pitr_storage::{ObjectInfo, Storage, StorageError};
+use pitr_storage::{ObjectInfo, Storage, StorageError, empty_if_oversized};
 
 use super::claim::{self, StandingClaim};
 use super::suspect::{is_garbled_head, is_garbled_safepoint, is_impossible_checkpoint};
@@ -237,7 +237,7 @@ pub(super) struct Root<'a> {
 impl Root<'_> {
     /// The object, or `None` when it does not exist.
     async fn optional(&self, path: &str) -> Result<Option<Bytes>, StorageError> {
-        match get(self.storage, self.clock, path, ATTEMPTS).await {
+        match empty_if_oversized(get(self.storage, self.clock, path, ATTEMPTS).await) {
             Ok(bytes) => Ok(Some(bytes)),
             Err(e) if e.is_not_found() => Ok(None),
             Err(e) => Err(e),

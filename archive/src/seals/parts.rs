@@ -8,7 +8,7 @@ use pitr_format::Ts;
 use pitr_format::catalog::seal_sums::SealSum;
 use pitr_format::object_name::META_DIR;
 use pitr_format::seal::{self, SEALS_DIR, SealPart, SealedMeta, Seals};
-use pitr_storage::{SharedStorage, StorageError};
+use pitr_storage::{SharedStorage, StorageError, empty_if_oversized};
 
 use crate::damage::Damage;
 use crate::fetch::{ATTEMPTS, get};
@@ -37,7 +37,7 @@ pub(crate) async fn fetch(
     clock: &dyn Clock,
     part: &SealPart,
 ) -> Result<Option<Bytes>, StorageError> {
-    match get(storage.as_ref(), clock, &part.path(), ATTEMPTS).await {
+    match empty_if_oversized(get(storage.as_ref(), clock, &part.path(), ATTEMPTS).await) {
         Err(error) if error.is_not_found() || error.is_archived() => Ok(None),
         read => read.map(Some),
     }

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use pitr_format::catalog::{Catalog, RecordedHead};
 use pitr_format::object_name::SNAPSHOT_HEAD;
 use pitr_format::{EncodedRange, Ts};
-use pitr_storage::{SharedStorage, StorageError, if_exists};
+use pitr_storage::{SharedStorage, StorageError, empty_if_oversized, if_exists};
 use serde::{Deserialize, Serialize};
 
 use crate::damage::Damage;
@@ -66,7 +66,7 @@ impl Head {
     /// Reads it; `None` where there is none.
     pub async fn read(storage: &SharedStorage, folder: &str) -> Result<Option<Head>, FetchError> {
         let path = format!("{folder}{SNAPSHOT_HEAD}");
-        let text = if_exists(storage.get(&path).await)?;
+        let text = if_exists(empty_if_oversized(storage.get(&path).await))?;
         let head = text.map(|text| serde_json::from_slice(&text)).transpose();
         Ok(head.map_err(|error| Damage::new(path, error))?)
     }

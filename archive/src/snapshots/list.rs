@@ -67,7 +67,11 @@ impl FileList {
         digest: Option<&str>,
     ) -> Result<Self, ListError> {
         let path = list_path(folder);
-        let Some(bytes) = if_exists(storage.get(&path).await)? else {
+        let stored = match storage.get(&path).await {
+            Err(error) if error.is_oversized() => return Err(ListError::Invalid(error.detail)),
+            read => if_exists(read)?,
+        };
+        let Some(bytes) = stored else {
             return Err(ListError::Missing(path[folder.len()..].to_owned()));
         };
         Self::decode(folder, &bytes, key, digest)

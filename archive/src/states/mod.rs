@@ -6,7 +6,7 @@ mod period;
 use bytes::Bytes;
 use pitr_format::Ts;
 use pitr_format::catalog::digest;
-use pitr_storage::{Storage, if_exists};
+use pitr_storage::{Storage, empty_if_oversized, if_exists};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -63,7 +63,7 @@ pub async fn read<T: DeserializeOwned + Default>(storage: &dyn Storage) -> Resul
         };
         let mut damaged = None;
         for path in INDEX.paths(generation) {
-            if let Some(bytes) = if_exists(storage.get(&path).await)? {
+            if let Some(bytes) = if_exists(empty_if_oversized(storage.get(&path).await))? {
                 if decode::<Entries>(&path, &bytes)?.is_some_and(|it| it.generation == generation) {
                     return Ok(decode(&path, &bytes)?.unwrap_or_default());
                 }

@@ -5,14 +5,14 @@ use pitr_archive::ArchiveError;
 use pitr_archive::open::start_of_lost_head;
 use pitr_env::SystemClock;
 use pitr_format::{backup_meta, object_name};
-use pitr_storage::SharedStorage;
+use pitr_storage::{SharedStorage, empty_if_oversized};
 
 use crate::claim::object;
 use crate::error::AuthorityError;
 
 /// Reads which cluster the archive belongs to. The catalog stands in for a damaged `backupmeta`.
 pub async fn cluster_of(storage: &SharedStorage) -> Result<u64, AuthorityError> {
-    match storage.get(object_name::BACKUP_META).await {
+    match empty_if_oversized(storage.get(object_name::BACKUP_META).await) {
         Ok(bytes) => match (
             cluster_of_lost_head(storage).await?,
             backup_meta::decode(&bytes),

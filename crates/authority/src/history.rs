@@ -14,7 +14,7 @@ use pitr_format::place::is_same_place;
 use pitr_format::{Ts, checkpoint_ts, object_name};
 use pitr_proto::backup::StreamBackupTaskInfo;
 use pitr_proto::mvccpb::KeyValue;
-use pitr_storage::{Location, SharedStorage, StorageError};
+use pitr_storage::{Location, SharedStorage, StorageError, empty_if_oversized};
 use serde::{Deserialize, Serialize};
 
 use crate::claim::terms;
@@ -273,7 +273,7 @@ pub async fn checkpoint(storage: &SharedStorage) -> Result<Ts, AuthorityError> {
 
 /// Zero if there is none, or if the bytes are none.
 async fn read_checkpoint(storage: &SharedStorage, path: &str) -> Result<Ts, StorageError> {
-    match storage.get(path).await {
+    match empty_if_oversized(storage.get(path).await) {
         Ok(bytes) => Ok(checkpoint_ts::decode(&bytes).unwrap_or(Ts::ZERO)),
         Err(error) if error.is_not_found() => Ok(Ts::ZERO),
         Err(error) => Err(error),

@@ -10,7 +10,7 @@ use pitr_archive::open::{is_flipped, is_impossible_checkpoint};
 use pitr_cluster::tasks::{Task, TaskRegistry};
 use pitr_env::SystemClock;
 use pitr_format::{Ts, checkpoint_ts, object_name};
-use pitr_storage::{SharedStorage, StorageErrorKind};
+use pitr_storage::{SharedStorage, StorageErrorKind, empty_if_oversized};
 
 use crate::claim::object;
 use crate::error::AuthorityError;
@@ -53,7 +53,7 @@ impl StoredCheckpoints {
         let mut objects = Vec::new();
         let mut archived = None;
         for path in listed.into_iter().map(|object| object.path) {
-            let bytes = match storage.get(&path).await {
+            let bytes = match empty_if_oversized(storage.get(&path).await) {
                 Ok(bytes) => bytes,
                 Err(error) if error.is_not_found() => continue,
                 Err(error) if error.is_archived() => {

@@ -5,7 +5,7 @@ use pitr_format::chain::{ChainLink, ChainNote, EarlierMetas, InheritedNote};
 use pitr_format::meta_index::position;
 use pitr_format::object_name::{META_DIR, MetaName, checkpoint_path};
 use pitr_format::{Class, Ts, checkpoint_ts, r_keys};
-use pitr_storage::{SharedStorage, StorageError, StorageErrorKind};
+use pitr_storage::{SharedStorage, StorageError, StorageErrorKind, empty_if_oversized};
 
 use crate::env::Env;
 use crate::flush::chain::Chain;
@@ -324,7 +324,7 @@ async fn inherited(
     let Some(link) = ChainLink::of(path) else {
         return Ok(Vec::new());
     };
-    let bytes = match storage.get(path).await {
+    let bytes = match empty_if_oversized(storage.get(path).await) {
         Ok(bytes) => bytes,
         // A truncation has just removed it, or the log stood still for so long that it was moved to an archive tier.
         Err(error) if error.is_not_found() || error.is_archived() => return Ok(Vec::new()),

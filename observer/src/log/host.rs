@@ -3,7 +3,7 @@
 use async_trait::async_trait;
 use pitr_format::object_name::{BACKUP_META, EMBEDDED_WRITER, checkpoint_path};
 use pitr_format::{Ts, checkpoint_ts};
-use pitr_storage::{SharedStorage, StorageError, if_exists};
+use pitr_storage::{SharedStorage, StorageError, empty_if_oversized, if_exists};
 
 use crate::log_writer::StepError;
 use crate::{FlushTable, FlushedProof, Generation, LogHost, ProgressSink, SinkError};
@@ -39,10 +39,12 @@ impl SingleWriter {
 
     /// Writers of older versions leave no ID, and show only by their checkpoint.
     async fn has_successor(&self) -> Result<bool, StorageError> {
-        let writer = if_exists(self.storage.get(EMBEDDED_WRITER).await)?
+        let writer = if_exists(empty_if_oversized(self.storage.get(EMBEDDED_WRITER).await))?
             .and_then(|stored| decode_writer(&stored));
-        let checkpoint = if_exists(self.storage.get(&checkpoint_path(super::STORE_ID)).await)?
-            .and_then(|stored| checkpoint_ts::decode(&stored).ok());
+        let checkpoint = if_exists(empty_if_oversized(
+            self.storage.get(&checkpoint_path(super::STORE_ID)).await,
+        ))?
+        .and_then(|stored| checkpoint_ts::decode(&stored).ok());
 
         Ok(writer.is_some_and(|id| id != self.id) || checkpoint > Some(self.resolved))
     }

@@ -363,11 +363,19 @@ pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     if let Err(reason) = time::local_zone() {
         warnings.push(format!("times are shown in UTC: {reason}"));
     }
+    let is_service = matches!(
+        cli.verb,
+        Verb::Serve(_) | Verb::Operator(operator::Verb::Run(_))
+    );
     for text in warnings {
-        match cli.verb {
-            Verb::Serve(_) | Verb::Operator(operator::Verb::Run(_)) => tracing::warn!("{text}"),
-            _ => output::say(&format!("warning: {text}")),
+        if is_service {
+            tracing::warn!("{text}");
+        } else {
+            output::say(&format!("warning: {text}"));
         }
+    }
+    if !is_service {
+        pitr_storage::single_writer::require_consent();
     }
     let runtime = match tokio::runtime::Builder::new_multi_thread()
         .enable_all()

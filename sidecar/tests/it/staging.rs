@@ -154,3 +154,18 @@ fn a_store_that_cannot_read_the_staging_storage_is_named_before_anything_is_writ
     let again = restore(&target, &archive.url(), &bucket.url(), &[]);
     assert_eq!(again.json()["verified"], true);
 }
+
+#[test]
+fn a_store_that_fails_after_the_probe_gets_uploads() {
+    let archive = GoldenArchive::with_head("log-basic").proven_empty();
+    let (dir, target) = (tempfile::tempdir().unwrap(), Cluster::start());
+    let bucket = Bucket::of(dir.path());
+    bucket.fail_some("GET", ".sst", 403, 1..usize::MAX);
+
+    let ran = restore(&target, &archive.url(), &bucket.url(), &[]);
+
+    assert_eq!(ran.json()["verified"], true);
+    let warnings = ran.stderr.matches("its files are uploaded instead");
+    assert_eq!(warnings.count(), 1, "{}", ran.stderr);
+    assert_eq!(names(dir.path()), [""; 0]);
+}

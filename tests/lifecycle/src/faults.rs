@@ -11,6 +11,7 @@ use pitr_timeline::catalog;
 
 use crate::World;
 use crate::steps::Harm;
+use crate::storage::OVERSIZED;
 
 /// The newest objects, which a listing that lags does not have.
 const LAGGING_OBJECTS: usize = 4;
@@ -60,6 +61,7 @@ impl World {
             Harm::Lost => None,
             Harm::Outdated => object.older.clone(),
             Harm::Cut => Some(object.bytes.slice(..position)),
+            Harm::Oversized => Some(OVERSIZED),
             Harm::Changed => {
                 bytes
                     .iter_mut()

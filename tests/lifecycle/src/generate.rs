@@ -632,7 +632,7 @@ fn any(rng: &mut StdRng) -> Step {
                 Harm::Lost,
                 Harm::Cut,
                 Harm::Changed,
-                Harm::Changed,
+                Harm::Oversized,
                 Harm::Outdated,
             ];
             Step::Damage(

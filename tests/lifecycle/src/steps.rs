@@ -139,6 +139,8 @@ pub enum Harm {
     Cut,
     /// One bit differs.
     Changed,
+    /// It exceeds the size limit of its kind.
+    Oversized,
     /// Its older version is back, if it had one.
     Outdated,
 }

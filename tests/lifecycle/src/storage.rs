@@ -14,7 +14,7 @@ use pitr_format::catalog::{self, CATALOG_DIR, CURRENT};
 use pitr_format::claim::CLAIM_DIR;
 use pitr_format::object_name::{META_DIR, MetaName};
 use pitr_storage::{
-    ObjectInfo, ObjectVersion, Payload, Result, Storage, StorageError, StorageErrorKind,
+    ObjectInfo, ObjectVersion, Payload, Result, Storage, StorageError, StorageErrorKind, size_limit,
 };
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
@@ -22,6 +22,9 @@ use tokio::sync::Notify;
 
 /// Versions are never used twice, because caches of the process outlive a storage.
 static NEXT_VERSION: AtomicU64 = AtomicU64::new(1);
+
+/// Stands for content that exceeds every size limit. Only parts of it can be read.
+pub(crate) const OVERSIZED: Bytes = Bytes::from_static(b"<oversized>");
 
 /// An object.
 #[derive(Clone, Debug)]
@@ -287,28 +290,7 @@ impl ModelStorage {
         Ok(())
     }
 
-    fn error(&self, kind: StorageErrorKind, action: &'static str, path: &str) -> StorageError {
-        StorageError {
-            kind,
-            action,
-            path: path.to_owned(),
-            uri: self.uri(),
-            detail: format!("{kind:?}"),
-        }
-    }
-}
-
-#[async_trait]
-impl Storage for ModelStorage {
-    async fn put(&self, path: &str, data: Payload) -> Result<()> {
-        self.write(path, data, false).await
-    }
-
-    async fn put_new(&self, path: &str, data: Payload) -> Result<()> {
-        self.write(path, data, true).await
-    }
-
-    async fn get(&self, path: &str) -> Result<Bytes> {
+    async fn read(&self, path: &str) -> Result<Bytes> {
         self.receive().await;
         if path.ends_with(".sst") && matches!(self.contents().kill, Some(Kill::AtSnapshotFile)) {
             self.die().await;
@@ -337,9 +319,38 @@ impl Storage for ModelStorage {
         found.ok_or_else(|| self.error(StorageErrorKind::NotFound, "read", path))
     }
 
+    fn error(&self, kind: StorageErrorKind, action: &'static str, path: &str) -> StorageError {
+        StorageError {
+            kind,
+            action,
+            path: path.to_owned(),
+            uri: self.uri(),
+            detail: format!("{kind:?}"),
+        }
+    }
+}
+
+#[async_trait]
+impl Storage for ModelStorage {
+    async fn put(&self, path: &str, data: Payload) -> Result<()> {
+        self.write(path, data, false).await
+    }
+
+    async fn put_new(&self, path: &str, data: Payload) -> Result<()> {
+        self.write(path, data, true).await
+    }
+
+    async fn get(&self, path: &str) -> Result<Bytes> {
+        let bytes = self.read(path).await?;
+        match size_limit(path).filter(|_| bytes == OVERSIZED) {
+            Some(limit) => Err(StorageError::oversized(path, self.uri(), 8 << 30, limit)),
+            None => Ok(bytes),
+        }
+    }
+
     async fn get_range(&self, path: &str, range: Range<u64>) -> Result<Bytes> {
         self.survive(false).await;
-        let bytes = self.get(path).await?;
+        let bytes = self.read(path).await?;
         if range.end > bytes.len() as u64 {
             return Err(self.error(StorageErrorKind::OutOfRange, "read", path));
         }

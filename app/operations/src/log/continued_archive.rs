@@ -32,6 +32,7 @@ pub(super) async fn resume(
             inspection.preflight.require(requirement, result)?;
         }
     }
+    request.record_single_writer(storage).await?;
     let (task, take_over) = (&request.task, request.take_over);
     let settled = take_over::settle(cluster, storage, task, take_over, request.same_history);
     if let Some(note) = settled.await? {

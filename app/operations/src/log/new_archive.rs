@@ -25,7 +25,9 @@ pub(super) async fn begin(
     }
     let preflight = &mut inspection.preflight;
     hold_gc(cluster, preflight, &request.task, started.start_ts).await?;
-    if !is_locked {
+    if is_locked {
+        request.record_single_writer(storage).await?;
+    } else {
         archive::claim(storage, preflight.accepts(Exception::SingleWriter)).await?;
     }
     let earlier = history::left_by_stop(&cluster.tasks, &started.storage).await?;

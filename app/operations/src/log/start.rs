@@ -83,6 +83,17 @@ pub struct Request {
 }
 
 impl Request {
+    /// Lets later commands write to an archive that was begun without `--single-writer`.
+    pub(super) async fn record_single_writer(
+        &self,
+        storage: &SharedStorage,
+    ) -> Result<(), Failure> {
+        if self.exceptions.contains(&Exception::SingleWriter) {
+            archive::record_single_writer(storage).await?;
+        }
+        Ok(())
+    }
+
     /// The keys as they are registered.
     pub(super) fn security_config(
         &self,
@@ -188,6 +199,7 @@ pub async fn start(cluster: &Cluster, request: Request) -> Result<Started, Failu
         .await;
     }
     if let Some(running) = already_running::find(cluster, &request, &destination).await? {
+        request.record_single_writer(storage).await?;
         return Ok(running);
     }
     refuse_running(cluster, &request, backend).await?;

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use pitr_failure::Failure;
 use pitr_format::Ts;
 use pitr_foundation::time;
-use pitr_storage::{SharedStorage, if_exists};
+use pitr_storage::{SharedStorage, empty_if_oversized, if_exists};
 
 use super::damage::files_of;
 use super::merging::merge;
@@ -159,7 +159,7 @@ pub async fn rebuild(storage: &SharedStorage) -> Result<Index, Failure> {
     let damaged = store::newest_generation(storage).await?;
     let mut index = Index::default();
     for path in store::INDEX.paths(damaged.saturating_sub(1)) {
-        if let Some(bytes) = if_exists(storage.get(&path).await)?
+        if let Some(bytes) = if_exists(empty_if_oversized(storage.get(&path).await))?
             && let Some(previous) = store::decode::<Index>(&path, &bytes)?
         {
             index = previous;

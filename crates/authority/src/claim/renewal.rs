@@ -8,7 +8,7 @@ use pitr_cluster::tasks::{Task, TaskRegistry};
 use pitr_format::Ts;
 use pitr_format::claim::Claim;
 use pitr_format::object_name::BACKUP_META;
-use pitr_storage::SharedStorage;
+use pitr_storage::{SharedStorage, empty_if_oversized};
 use tokio::time::Instant;
 
 use super::{ClaimObserver, ClaimState, Periods, object, own_name, terms};
@@ -194,7 +194,7 @@ impl ClaimRenewal {
     /// Also fails where the storage is not mounted: nothing may be written into the hole.
     async fn check_archive(&mut self, own: u64) -> Result<(), AuthorityError> {
         self.lacks_head = false;
-        let head = match self.archive.get(BACKUP_META).await {
+        let head = match empty_if_oversized(self.archive.get(BACKUP_META).await) {
             Ok(bytes) => Some(bytes),
             // It is still there.
             Err(error) if error.is_archived() && self.is_held => return Ok(()),

@@ -10,12 +10,14 @@
 use std::sync::OnceLock;
 
 use object_store::{PutMode, PutOptions, UpdateVersion};
+use pitr_format::lock;
 use pitr_format::object_name::{BACKUP_LOCK, BACKUP_META, LOCK_PROBE};
 
 use super::CloudStorage;
 use super::transport::ForbidOverwrite;
 use crate::error::{StorageErrorKind, UNCONDITIONAL};
-use crate::{Payload, Result, StorageError};
+use crate::single_writer::requires_consent;
+use crate::{Payload, Result, StorageError, if_exists};
 
 /// How often a write is tried that has to be refused once. Another process may delete the probe in between.
 const PROBES: usize = 4;
@@ -71,11 +73,10 @@ impl CloudStorage {
         self.create_unconditionally(path, data).await
     }
 
-    /// Checks and then writes, which is no lock. This is allowed only in an archive that has begun: either with `--single-writer`, or
-    /// before the bucket lost its conditional writes. The probe always gets the server's answer.
+    /// Checks and then writes, which is no lock. The probe always gets the server's answer.
     async fn create_unconditionally(&self, path: &str, data: &Payload) -> Result<()> {
         let context = self.objects.context("write", path);
-        if path == LOCK_PROBE || !self.has_begun().await? {
+        if path == LOCK_PROBE || !self.allows_unconditional_writes().await? {
             return Err(context.fail(StorageErrorKind::InvalidConfig, UNCONDITIONAL));
         }
         if self.objects.head(path).await?.is_some() {
@@ -84,8 +85,14 @@ impl CloudStorage {
         self.put_whole(path, data, PutMode::Overwrite).await
     }
 
-    /// Either object suffices, so that the loss of one does not stop the log.
-    async fn has_begun(&self) -> Result<bool> {
+    /// A command needs the consent in the lock. The folder of a snapshot has only one writer anyway.
+    ///
+    /// A running log must outlast a bucket that loses its conditional writes, and also the loss of one object.
+    async fn allows_unconditional_writes(&self) -> Result<bool> {
+        if requires_consent() {
+            let text = if_exists(self.objects.get(BACKUP_LOCK).await)?.unwrap_or_default();
+            return Ok(text == lock::SINGLE_WRITER_TEXT || text == lock::SNAPSHOT_TEXT);
+        }
         Ok(self.objects.head(BACKUP_LOCK).await?.is_some()
             || self.objects.head(BACKUP_META).await?.is_some())
     }

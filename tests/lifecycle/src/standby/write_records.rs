@@ -67,7 +67,7 @@ impl WriteRecords {
                 etcd.delete(&record.key).await.unwrap();
                 return fork;
             }
-            Harm::Cut => value.truncate(middle),
+            Harm::Cut | Harm::Oversized => value.truncate(middle),
             Harm::Changed if value.is_empty() => value.push(1),
             Harm::Changed => value[middle] ^= 1,
         }
