@@ -1,4 +1,4 @@
-//! Files with secrets, which only their owner may read. In a [shared folder](crate::shared_folder), the group keeps its rights.
+//! Files with secrets, which only their owner may read. In a set-group-ID folder, the group keeps its rights.
 
 use std::fs::{self, File, Permissions};
 use std::io;
