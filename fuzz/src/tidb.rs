@@ -68,7 +68,8 @@ fn write_row(decoder: &Decoder, key: &[u8], value: &[u8]) {
     let mut out = Vec::new();
     for value in row {
         sql::write_literal(&value, &mut out);
-        csv::write_field(&value, &mut out);
+        csv::Dialect::Dumpling.write_field(&value, &mut out);
+        csv::Dialect::Rfc4180.write_field(&value, &mut out);
         assert!(!sql::portable_literal(&value).contains(|c: char| c == '\\' || c.is_control()));
         assert_eq!(value.clone().into_owned(), value);
     }

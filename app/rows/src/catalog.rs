@@ -11,7 +11,7 @@ use serde_json::Value as Json;
 
 use crate::job::JobKind;
 use crate::keys::{Counter, MetaKey};
-use crate::kind::Kind;
+use crate::kind::{Kind, code};
 use crate::{Error, Result};
 
 /// Go writes an empty list as `null`.
@@ -47,14 +47,34 @@ impl State {
 
 /// A name. TiDB compares names in lower case.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Deserialize)]
-#[serde(default)]
+#[serde(from = "StoredName")]
 pub struct Name {
     /// As it was typed.
-    #[serde(rename = "O")]
     pub original: String,
     /// In lower case.
-    #[serde(rename = "L")]
     pub lower: String,
+}
+
+/// TiDB accepts both forms.
+#[derive(Deserialize)]
+#[serde(untagged)]
+enum StoredName {
+    Both {
+        #[serde(rename = "O", default)]
+        original: String,
+        #[serde(rename = "L", default)]
+        lower: String,
+    },
+    Plain(String),
+}
+
+impl From<StoredName> for Name {
+    fn from(stored: StoredName) -> Self {
+        match stored {
+            StoredName::Both { original, lower } => Name { original, lower },
+            StoredName::Plain(name) => Name::new(&name),
+        }
+    }
 }
 
 impl Name {
@@ -197,12 +217,44 @@ pub struct Table {
     pub is_active_active: bool,
     /// The start timestamp of the transaction that wrote this record.
     pub update_timestamp: u64,
+    /// Why only its id, name and state are known: see [`Self::parse_or_outline`].
+    #[serde(skip)]
+    pub unreadable: Option<String>,
+}
+
+#[derive(Deserialize)]
+struct Outline {
+    id: i64,
+    name: Name,
+    state: State,
 }
 
 impl Table {
     /// Parses the value of a [`MetaKey::Table`], or the table of a schema in a backup of BR.
     pub fn parse(json: &[u8]) -> Result<Self> {
         parse(json, "table", |table: &Self| table.id)
+    }
+
+    /// Like [`Self::parse`], but a record that has at least an id, a name and a state is accepted, so that it does not prevent the use
+    /// of other tables. Its own rows and its definition are refused.
+    pub fn parse_or_outline(json: &[u8]) -> Result<Self> {
+        Self::parse(json).or_else(|error| match parse(json, "table", |it: &Outline| it.id) {
+            Ok(Outline { id, name, state }) => Ok(Table {
+                id,
+                name,
+                state,
+                unreadable: Some(error.to_string()),
+                ..Table::default()
+            }),
+            Err(_) => Err(error),
+        })
+    }
+
+    /// The placement policies that it and its partitions refer to.
+    pub fn policies(&self) -> impl Iterator<Item = &Name> {
+        let of_partitions = self.partitions().iter().flat_map(|it| &it.placement);
+        let all = self.placement.iter().chain(of_partitions);
+        all.map(|policy| &policy.name)
     }
 
     /// Returns `false` for a view and for a sequence.
@@ -433,6 +485,21 @@ impl Column {
         };
         matches!(Kind::of(self), Ok(Kind::Binary))
             && (is_lossy(&self.origin_default) || is_lossy(&self.default))
+    }
+
+    /// Returns whether it is a `BIT`.
+    pub fn is_bit(&self) -> bool {
+        matches!(Kind::of(self), Ok(Kind::Bit(_)))
+    }
+
+    /// Returns whether it is `JSON`.
+    pub fn is_json(&self) -> bool {
+        matches!(Kind::of(self), Ok(Kind::Json))
+    }
+
+    /// Returns whether it is a `TIMESTAMP`, whose text depends on the time zone.
+    pub fn is_timestamp(&self) -> bool {
+        self.field_type.code == code::TIMESTAMP
     }
 
     /// Returns whether it is `ON UPDATE CURRENT_TIMESTAMP`.

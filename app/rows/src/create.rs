@@ -452,7 +452,7 @@ fn column_type(column: &Column, kind: Kind) -> String {
 }
 
 fn column_default(column: &Column, kind: Kind) -> Result<String> {
-    let is_timestamp = column.field_type.code == code::TIMESTAMP;
+    let is_timestamp = column.is_timestamp();
     let Some(bytes) = default_text(column, &column.default, column.default_bit.as_deref())? else {
         return Ok(match (column.is_not_null(), is_timestamp) {
             (true, _) => "",
@@ -466,6 +466,8 @@ fn column_default(column: &Column, kind: Kind) -> Result<String> {
     let default = match &*text {
         "CURRENT_TIMESTAMP" if is_function => format!("{text}{}", precision(kind)),
         "CURRENT_DATE" if is_function => format!("({text})"),
+        // TiDB 6.5 does not parse it in parentheses.
+        _ if column.default_is_expr && text.starts_with("nextval(") => text.to_string(),
         _ if column.default_is_expr => format!("({text})"),
         _ if is_timestamp && text != "0000-00-00 00:00:00" => {
             portable_literal(&default_value(column, kind, &bytes)?)
@@ -577,21 +579,19 @@ fn ttl(ttl: &Ttl) -> Result<String> {
     let code = ttl.interval_time_unit;
     let unit = keyword("", code.saturating_sub(1), &UNITS)
         .map_err(|_| Error::Unsupported(format!("TTL unit {code}")))?;
-    let every = if ttl.job_interval.is_empty() {
-        "1h"
-    } else {
-        &ttl.job_interval
-    };
-    let clauses = [
+    let mut clauses = vec![
         format!(
             "TTL={} + INTERVAL {} {unit}",
             name(&ttl.column),
             ttl.interval_expr
         ),
         "TTL_ENABLE='OFF'".into(),
-        format!("TTL_JOB_INTERVAL={}", string(every)),
     ];
-    Ok(clauses.map(|clause| tidb_only("ttl", &clause)).concat())
+    // TiDB 6.5 neither stores nor parses it.
+    if !ttl.job_interval.is_empty() {
+        clauses.push(format!("TTL_JOB_INTERVAL={}", string(&ttl.job_interval)));
+    }
+    Ok(clauses.iter().map(|it| tidb_only("ttl", it)).collect())
 }
 
 fn partitioning(partitioning: &Partitioning) -> Result<String> {

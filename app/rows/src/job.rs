@@ -1,6 +1,6 @@
 //! The records of DDL jobs, which are JSON. Source: `pkg/meta/model/{job,job_args,reorg}.go`.
 
-use serde::Deserialize;
+use serde::{Deserialize, Deserializer, de};
 use serde_json::Value as Json;
 
 use crate::catalog::{Database, Index, Table, nullable, parse};
@@ -26,6 +26,16 @@ macro_rules! job_kinds {
 /// TiDB's `ActionType`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Deserialize)]
 pub struct JobKind(pub u8);
+
+impl JobKind {
+    /// Returns whether such a job may fill indexes. Released versions record their method in all parts of a job, also in the others.
+    pub fn can_build_indexes(self) -> bool {
+        matches!(
+            self,
+            Self::ADD_INDEX | Self::ADD_PRIMARY_KEY | Self::MODIFY_COLUMN
+        )
+    }
+}
 
 job_kinds! {
     1 CREATE_DATABASE "create database",
@@ -208,11 +218,28 @@ pub struct History {
     #[serde(rename = "DBInfo")]
     pub database: Option<Database>,
     /// The table after it.
-    #[serde(rename = "TableInfo")]
+    #[serde(rename = "TableInfo", deserialize_with = "table")]
     pub table: Option<Table>,
     /// The tables after it, if it concerns several.
-    #[serde(rename = "MultipleTableInfos", deserialize_with = "nullable")]
+    #[serde(rename = "MultipleTableInfos", deserialize_with = "tables")]
     pub tables: Vec<Table>,
+}
+
+fn table<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Table>, D::Error> {
+    Option::deserialize(from)?.map(table_in::<D>).transpose()
+}
+
+fn tables<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<Table>, D::Error> {
+    let records: Vec<Json> = nullable(from)?;
+    records.into_iter().map(table_in::<D>).collect()
+}
+
+/// A job that cannot be read would put all tables in doubt.
+fn table_in<'de, D: Deserializer<'de>>(record: Json) -> Result<Table, D::Error> {
+    let outline = |_| Table::parse_or_outline(record.to_string().as_bytes());
+    Table::deserialize(&record)
+        .or_else(outline)
+        .map_err(de::Error::custom)
 }
 
 /// How a job changes data.
@@ -262,11 +289,10 @@ impl Job {
 
     /// Returns whether the job or one of its parts ingests files, in any state.
     pub fn ingests(&self) -> bool {
-        self.reorg_meta.kind == ReorgKind::INGEST
-            || self
-                .sub_jobs()
-                .iter()
-                .any(|part| part.reorg_kind == ReorgKind::INGEST)
+        let parts = self.sub_jobs();
+        let is_chosen = self.reorg_meta.kind == ReorgKind::INGEST
+            || parts.iter().any(|it| it.reorg_kind == ReorgKind::INGEST);
+        is_chosen && (parts.is_empty() || parts.iter().any(|it| it.kind.can_build_indexes()))
     }
 
     /// The ids of the indexes of the table [`Self::table_id`] that this job filled by ingesting files. Empty unless it has succeeded.
@@ -286,7 +312,8 @@ impl Job {
             let inherits = part.reorg_kind == ReorgKind::default()
                 && self.reorg_meta.kind == ReorgKind::INGEST
                 && matches!(part.kind, JobKind::ADD_INDEX | JobKind::ADD_PRIMARY_KEY);
-            if part.state.has_succeeded() && (part.reorg_kind == ReorgKind::INGEST || inherits) {
+            let ingests = part.reorg_kind == ReorgKind::INGEST && part.kind.can_build_indexes();
+            if part.state.has_succeeded() && (ingests || inherits) {
                 ids.extend(self.filled_indexes(part.kind, &part.raw_args)?);
             }
         }

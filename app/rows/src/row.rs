@@ -58,6 +58,9 @@ enum Absent {
 
 /// Refuses a table whose record or rows have a meaning that this release does not know.
 pub(crate) fn check_supported(table: &Table) -> Result<()> {
+    if let Some(reason) = &table.unreadable {
+        return Err(Error::Malformed(reason.clone()));
+    }
     let feature = if table.version > MAX_TABLE_VERSION {
         format!("table version {}", table.version)
     } else if table.common_handle_version > MAX_HANDLE_VERSION {

@@ -13,6 +13,9 @@ pub const SESSION: &str = "\
 /*T![auto_rand] SET @@allow_auto_random_explicit_insert=1*/;
 ";
 
+/// The time zone that sessions have unless they set another.
+pub const SERVER_ZONE: &str = "@@GLOBAL.time_zone";
+
 /// Returns a name in backquotes.
 pub fn identifier(name: &str) -> String {
     format!("`{}`", name.replace('`', "``"))

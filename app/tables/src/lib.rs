@@ -9,6 +9,7 @@
 //! | [`export`] | tables as SQL or CSV files |
 //! | [`changes`] | the transactions of a table, and the versions of a row |
 //! | [`undo`] | SQL that undoes changes |
+//! | [`zone`] | the time zone of both |
 
 pub mod catalog;
 pub mod changes;
@@ -17,8 +18,10 @@ pub mod name;
 pub mod table;
 pub mod undo;
 pub mod verdict;
+pub mod zone;
 
 pub use catalog::{Catalog, Since, Source};
 pub use name::Name;
 pub use table::{Selected, Table, TableVersion};
 pub use verdict::Judgement;
+pub use zone::Zone;

@@ -17,6 +17,14 @@ pub struct Name {
 }
 
 impl Name {
+    /// The table to which a foreign key refers.
+    pub(crate) fn of_parent(key: &catalog::ForeignKey) -> Self {
+        Name {
+            database: key.ref_schema.to_string(),
+            table: Some(key.ref_table.to_string()),
+        }
+    }
+
     /// Returns whether TiDB takes both for the same name.
     pub fn matches(&self, other: &Name) -> bool {
         self.table.is_some() == other.table.is_some() && self.includes(other)

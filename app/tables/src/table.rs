@@ -5,7 +5,7 @@ use std::sync::Arc;
 use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
 use pitr_foundation::ranges::RawRange;
-use pitr_rows::catalog::{self, Database};
+use pitr_rows::catalog::{self, Database, Partition};
 use pitr_rows::{Error, keys};
 
 use crate::{Judgement, Name};
@@ -35,6 +35,18 @@ impl Table {
         ids.into_iter().map(keys::rows).collect()
     }
 
+    /// The table with only the named partitions; with all if none is named.
+    pub(crate) fn with_partitions(&self, names: &[String]) -> Table {
+        let mut table = self.clone();
+        if !names.is_empty()
+            && let Some(partitioning) = &mut Arc::make_mut(&mut table.info).partition
+        {
+            let is_named = |it: &Partition| names.iter().any(|name| it.name.matches(name));
+            partitioning.definitions.retain(is_named);
+        }
+        table
+    }
+
     /// Explains an error of the decoder about this table.
     pub fn failure(&self, error: &Error) -> Failure {
         decoding_failure(error).at(format!("the table {}", self.name()))
@@ -57,6 +69,8 @@ pub struct Selected {
     pub at: Ts,
     /// The database.
     pub database: Arc<Database>,
+    /// Whether the name was that of the database.
+    pub is_database: bool,
     /// The named table, or all tables, views and sequences of the database, ordered by name.
     pub tables: Vec<Table>,
     /// Why the time is not the end of the period.

@@ -13,6 +13,8 @@ use pitr_foundation::time;
 use pitr_timeline::tidb::Period;
 use pitr_timeline::{CheckedState, Warning, doubts};
 
+use crate::Name;
+
 /// What the user of some rows has to know.
 #[derive(Clone, Debug, Default)]
 pub struct Judgement {
@@ -49,6 +51,18 @@ impl Judgement {
             }
         }
         self.doubt = self.doubt.take().or(other.doubt);
+    }
+
+    /// Records that a table of a database cannot be read, while the others can.
+    pub(crate) fn leave_out(&mut self, name: &Name, refusal: &Failure) {
+        let what = format!("{name} is left out: {}", refusal.what);
+        let doubt = Failure::new(Code::RowsNotVerified, &what)
+            .effect("the output has only the other tables")
+            .action(
+                "restore the cluster with `tikv-pitr restore point`, and read this table with TiDB",
+            );
+        self.warnings.push(what);
+        self.doubt.get_or_insert(doubt);
     }
 
     fn new(warnings: &[Warning], verdict: &verdict::Judgement, uri: &str) -> Self {

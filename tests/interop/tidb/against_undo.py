@@ -48,6 +48,7 @@ class Case:
     skipped: int = 0
     # Whether the file fails, because `unarchived` changes the definition.
     is_outdated: bool = False
+    flags: tuple[str, ...] = ()
 
 
 def of_handle(name: str, definition: str, has_key: bool = True) -> Case:
@@ -140,6 +141,29 @@ CASES = [
         remaining="INSERT INTO t VALUES (1), (2)", later="INSERT INTO t VALUES (1)", unarchived="INSERT INTO t VALUES (2)",
     ),
     Case("changed_keys", UNIQUE, "UPDATE t SET id = id + 1 ORDER BY id DESC"),
+    # One old key is taken in the archive, and one after its end.
+    Case(
+        "taken_keys", UNIQUE, "UPDATE t SET id = id + 1000", "UPDATE t SET id = id + 1000 WHERE id IN (2, 3); INSERT INTO t VALUES (2, 20, 0), (3, 30, 0)",
+        later="INSERT INTO t VALUES (2, 20, 0)", unarchived="INSERT INTO t VALUES (3, 30, 0)", conflicts=2, skipped=2,
+    ),
+    Case("repeated", UNIQUE, "UPDATE t SET n = n + 1", later="UPDATE t SET n = n + 1; UPDATE t SET n = n - 1"),
+    Case(
+        "by_column",
+        "CREATE TABLE t (id INT PRIMARY KEY, price INT, views INT, seen TIMESTAMP(6) DEFAULT '2020-01-01' ON UPDATE NOW(6));"
+        "INSERT INTO t (id, price, views) VALUES (1, 1, 0), (2, 2, 0), (3, 3, 0), (4, 4, 0)",
+        "UPDATE t SET price = 0", "UPDATE t SET views = 1, seen = '2021-01-01' WHERE id IN (2, 3); UPDATE t SET price = 9, seen = '2021-01-01' WHERE id = 4",
+        later="UPDATE t SET views = 1, seen = '2021-01-01' WHERE id = 2; UPDATE t SET price = 9, seen = '2021-01-01' WHERE id = 4",
+        unarchived="UPDATE t SET views = 1, seen = '2021-01-01' WHERE id = 3", conflicts=1, flags=("--only", "columns"),
+    ),
+    Case("only_deletions", UNIQUE, "DELETE FROM t WHERE id < 3; UPDATE t SET n = 1", "UPDATE t SET n = 1 WHERE id > 2", flags=("--only", "deletions")),
+    # The test sets the global zone to +08:00.
+    Case(
+        "generated_day",
+        "SET time_zone = '+08:00'; CREATE TABLE t (id INT PRIMARY KEY, n INT, paid TIMESTAMP(3), day DATE AS (DATE(paid)) STORED);"
+        "INSERT INTO t (id, n, paid) VALUES (1, 0, '2026-03-02 04:00:00.5'), (2, 0, '2026-03-03 04:00:00'), (3, 0, '2026-03-04 04:00:00'), (4, 0, NULL);"
+        "SET time_zone = '+00:00'",
+        "SET time_zone = '+08:00'; UPDATE t SET n = 1, paid = '2020-01-01' WHERE id < 3; DELETE FROM t WHERE id > 2; SET time_zone = '+00:00'",
+    ),
     Case("shifted_values", UNIQUE, "UPDATE t SET u = u - 1 ORDER BY u"),
     Case("swapped_values", UNIQUE, SWAP),
     Case("swapped_nonclustered", UNIQUE.replace("PRIMARY KEY", "PRIMARY KEY NONCLUSTERED"), "UPDATE t SET id = -id; UPDATE t SET id = 5 + id"),
@@ -220,6 +244,7 @@ class Undo(WithTikv):
         self.addCleanup(cluster.destroy)
         self.port, self.source, serve = cluster.port, ["-s", self.archive("copy")], None
         session = self.session = self.enterContext(Session(cluster.port, LAX))
+        session.run("SET GLOBAL time_zone = '+08:00'")
         for case in CASES:
             for name in case.name, f"{case.name} expected":
                 session.run(f"CREATE DATABASE {quoted(name)}", f"USE {quoted(name)}", case.setup)
@@ -265,7 +290,7 @@ class Undo(WithTikv):
             with self.subTest(case.name):
                 commit = commits[case.name]
                 selection = ("--transaction", commit) if number % 2 else ("--since", commit - 1, "--until", commit)
-                *conflicts, total = self.tables("undo", quoted(case.name), "--to", file, *selection)
+                *conflicts, total = self.tables("undo", quoted(case.name), "--to", file, *selection, *case.flags)
                 self.assertEqual((len(conflicts), total["conflicts"], total["exact"]), (case.conflicts, case.conflicts, True))
                 if case.name == "text_key":
                     self.assertCountEqual([line["row"] for line in conflicts], [{"w": f"w{id}", "id": str(id)} for id in (2, 5, 7, 12)])
@@ -277,9 +302,9 @@ class Undo(WithTikv):
                     self.assertEqual((len(errors), counts), (1, [(b"0", b"%d" % statements)]))
                     self.assertIn("a table was altered after the end of the archive", errors[0])
                     continue
-                self.assertEqual(execute(self.port, CLIENTS[number % 2], file), (statements - case.skipped, case.skipped))
+                self.assertEqual(execute(self.port, CLIENTS[number % 2], file), (statements - case.skipped, case.skipped + case.conflicts))
                 self.assertEqual(rows_of(self.session, case.name), expected)
-                self.assertEqual(execute(self.port, CLIENTS[1 - number % 2], file), (0, statements))
+                self.assertEqual(execute(self.port, CLIENTS[1 - number % 2], file), (0, statements + case.conflicts))
                 self.assertEqual(rows_of(self.session, case.name), expected)
                 self.session.run(*(f"ADMIN CHECK TABLE {quoted(case.name, table)}" for table in expected))
 

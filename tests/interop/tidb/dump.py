@@ -79,6 +79,7 @@ class Dump:
     """The files of a folder, by the names in Dumpling's layout."""
 
     def __init__(self, folder: pathlib.Path) -> None:
+        self.folder = folder
         self.schemas: list[tuple[str, list[str], pathlib.Path]] = []
         self.data: list[tuple[list[str], pathlib.Path]] = []
         if not (folder / "metadata").is_file():
@@ -88,7 +89,7 @@ class Dump:
                 self.schemas.append((suffix, names_in(file.name.removesuffix(suffix)), file))
             elif match := re.fullmatch(r"(.*)\.\d{9}\.(?:sql|csv)", file.name):
                 self.data.append((names_in(match[1]), file))
-            elif file.name != "metadata":
+            elif file.name not in ("metadata", "load.sh"):
                 raise Failure(f"{file.name} is not in Dumpling's layout")
         self.schemas.sort(key=lambda schema: SCHEMAS.index(schema[0]))
 

@@ -22,6 +22,7 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import Any, TypeVar
 
 from harness.workplace import TARGET, Failure
+from interop.launchers.mysql import run_client
 from interop.tidb import answers
 from interop.tidb.answers import State, Transaction
 from interop.tidb.dump import Dump
@@ -256,6 +257,13 @@ class Judge:
                     self.compare(port, subject, state)
                     if name == "features":
                         same("a new number of the sequence", "1", session.value("SELECT NEXTVAL(features.numbers) > MAX(s) FROM features.default_expressions"))
+            # The script, with the real client.
+            for format in "sql", "csv":
+                subject = f"script for {state.name} ({state.label}; {state.at}) as {format}"
+                with self.checking(subject), self.export(state, format) as (dump, _), Session(port) as session:
+                    session.run(f"DROP DATABASE IF EXISTS {quoted(name)}")
+                    run_client("sh", dump.folder / "load.sh", port=port)
+                    self.compare(port, subject, state)
 
         self.for_each(states, check)
 

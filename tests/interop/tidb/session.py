@@ -76,7 +76,7 @@ class Session:
         self.connection: Any = pymysql.connect(
             host="127.0.0.1", port=port, user="root", autocommit=True, use_unicode=False, conv={}, client_flag=CLIENT.MULTI_STATEMENTS
         )
-        for setting in "time_zone = '+00:00'", *settings:
+        for setting in "time_zone = '+00:00'", "autocommit = 1", *settings:
             self.run(f"SET {setting}")
 
     def __enter__(self) -> "Session":

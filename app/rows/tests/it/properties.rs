@@ -180,7 +180,7 @@ fn use_everything(table: &Table, row: &[u8]) -> bool {
     let mut out = Vec::new();
     let write = |_, value: Value<'_>| {
         sql::write_literal(&value, &mut out);
-        csv::write_field(&value, &mut out);
+        csv::Dialect::Dumpling.write_field(&value, &mut out);
         assert!(!sql::portable_literal(&value).contains(['\\', '\n', '\0']));
         assert_eq!(value.clone().into_owned(), value);
     };

@@ -132,6 +132,10 @@ fn lines(statement: &str) -> Vec<String> {
             "varbinary(4) DEFAULT '\u{fffd}\u{fffd}'",
             "varbinary(4) DEFAULT x'efbfbdef'",
         )
+        .replace(
+            "(nextval(`features`.`numbers`))",
+            "nextval(`features`.`numbers`)",
+        )
         .replace('\\', "")
         .replace("TTL_ENABLE='ON'", "TTL_ENABLE='OFF'");
     if let Some(start) = text.find(" /*T![auto_rand_base]") {

@@ -81,7 +81,7 @@ fn floats_have_an_exponent_only_when_very_large_or_small() {
     }
     assert_eq!(written(sql::write_literal, &Value::Float(1.5e20)), "1.5e20");
     assert_eq!(
-        written(csv::write_field, &Value::Float(f32::MAX)),
+        written(write_field, &Value::Float(f32::MAX)),
         "3.4028234663852886e38"
     );
 }
@@ -96,7 +96,7 @@ fn an_element_of_a_vector_has_more_digits_only_if_tidb_refuses_its_own_text() {
     );
     assert_eq!(written(sql::write_literal, &value), format!("'{exact}'"));
     assert_eq!(sql::portable_literal(&value), format!("'{exact}'"));
-    assert_eq!(written(csv::write_field, &value), format!("\"{exact}\""));
+    assert_eq!(written(write_field, &value), format!("\"{exact}\""));
 }
 
 #[test]
@@ -189,10 +189,29 @@ fn strings_stay_text_in_each_output() {
     ] {
         assert_eq!(written(sql::write_literal, &value), literal);
         assert_eq!(sql::portable_literal(&value), portable);
-        assert_eq!(written(csv::write_field, &value), field);
+        assert_eq!(written(write_field, &value), field);
     }
     assert_eq!(sql::qualified("a`b", "c.d"), "`a``b`.`c.d`");
     let mut header = Vec::new();
-    csv::write_header(["a", "b\","], &mut header);
+    csv::Dialect::Dumpling.write_header(["a", "b\","], &mut header);
     assert_eq!(header, b"\"a\",\"b\\\",\"\r\n");
+}
+
+fn write_field(value: &Value<'_>, out: &mut Vec<u8>) {
+    csv::Dialect::Dumpling.write_field(value, out);
+}
+
+#[test]
+fn rfc_4180_doubles_quotes_and_has_no_backslash_escapes() {
+    let write =
+        |value: &Value<'_>, out: &mut Vec<u8>| csv::Dialect::Rfc4180.write_field(value, out);
+    for (value, field) in [
+        (Value::Null, ""),
+        (Value::Text(b"".into()), "\"\""),
+        (Value::Text(b"a\"\\\n,".into()), "\"a\"\"\\\n,\""),
+        (Value::Binary(b"\0\xFF".into()), "\"00ff\""),
+        (Value::Int(-1), "-1"),
+    ] {
+        assert_eq!(written(write, &value), field);
+    }
 }

@@ -1,12 +1,13 @@
 //! Loads the definitions and the counters of tables, of which the catalog holds only summaries.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
 use pitr_foundation::plural::counted;
-use pitr_foundation::time;
+use pitr_foundation::{storage, time};
 use pitr_operations::past::scan::Found;
 use pitr_rows::catalog::{self, Counters};
 use pitr_rows::keys::{Counter, MetaKey};
@@ -54,6 +55,10 @@ impl Catalog {
         };
         let mut selected = self.load(generation).await?;
         let [start, end] = self.period;
+        if generation.kind == Kind::Database {
+            let losses = self.losses_in(generation);
+            selected.completeness.warnings.extend(losses);
+        }
         // Retention may have deleted the time of the statement that the user has in mind.
         if selected.note.is_none() && start < end {
             selected.note = Some(format!(
@@ -63,6 +68,40 @@ impl Catalog {
             ));
         }
         Ok(selected)
+    }
+
+    /// Names the tables that a database has lost one by one, before its last time.
+    fn losses_in(&self, database: &Generation) -> Vec<String> {
+        let is_own = |it: &&Generation| it.kind == Kind::Table && it.database_id == database.id;
+        let tables = self.generations.all.iter().filter(is_own);
+        let mut lost: Vec<_> = tables
+            .filter(|it| it.is_lost() && it.last < database.last)
+            .collect();
+        lost.sort_by_key(|it| Reverse(it.last));
+
+        let describe = |table: &&Generation| {
+            let (name, ending) = (table.name.to_string(), table.ending.as_ref()?);
+            Some(format!(
+                "{name} was {} at {}, so its earlier rows are not in this export; export {} with `--at {}`",
+                ending.change.as_str(),
+                time::show(ending.at).local,
+                storage::quoted(&name),
+                table.last
+            ))
+        };
+        let mut warnings: Vec<_> = lost
+            .iter()
+            .take(MAX_NAMED_IDS)
+            .filter_map(describe)
+            .collect();
+        if let Some(oldest) = lost.get(MAX_NAMED_IDS..).and_then(<[_]>::last) {
+            warnings.push(format!(
+                "{} more were dropped or truncated, which `tables ls --deleted` lists; `--at {}` is before all of them",
+                lost.len() - MAX_NAMED_IDS,
+                oldest.last
+            ));
+        }
+        warnings
     }
 
     /// What last had a name, at the last time in the period at which it existed under any name.
@@ -98,6 +137,7 @@ impl Catalog {
         Ok(Selected {
             at,
             database: database.clone(),
+            is_database: generation.kind == Kind::Database,
             tables: definitions.map(table).collect(),
             note: generation.ending.as_ref().map(|ending| {
                 format!(
@@ -199,5 +239,5 @@ impl Catalog {
 }
 
 fn parse_table(json: &[u8]) -> Result<catalog::Table, Failure> {
-    catalog::Table::parse(json).map_err(|error| decoding_failure(&error))
+    catalog::Table::parse_or_outline(json).map_err(|error| decoding_failure(&error))
 }

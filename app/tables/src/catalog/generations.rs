@@ -90,7 +90,7 @@ impl Generation {
             .partition(|version| !is_database || version.value.is_public)
     }
 
-    fn is_lost(&self) -> bool {
+    pub(super) fn is_lost(&self) -> bool {
         let change = self.ending.as_ref().map(|ending| &ending.change);
         matches!(change, Some(Change::Dropped | Change::Truncated))
     }
@@ -137,11 +137,14 @@ impl Generations {
     /// The newest generation of a name, followed through its renames.
     pub fn newest(&self, name: &Name) -> Option<&Generation> {
         let named = self.all.iter().filter(|it| name.matches(&it.name));
-        let mut newest = named.max_by_key(|it| it.last)?;
-        while let Some(renamed) = self.successor(newest) {
-            newest = renamed;
+        Some(self.after_renames(named.max_by_key(|it| it.last)?))
+    }
+
+    pub fn after_renames<'a>(&'a self, mut generation: &'a Generation) -> &'a Generation {
+        while let Some(renamed) = self.successor(generation) {
+            generation = renamed;
         }
-        Some(newest)
+        generation
     }
 
     fn successor(&self, generation: &Generation) -> Option<&Generation> {

@@ -3,9 +3,11 @@
 use std::collections::BTreeSet;
 
 use pitr_failure::{Code, Failure};
+use pitr_format::Ts;
 use pitr_rows::job::Job;
 use pitr_rows::keys::MetaKey;
 
+use super::records::{Summary, Version};
 use super::{Catalog, DdlJob, Generation, Kind, get};
 use crate::Name;
 use crate::table::decoding_failure;
@@ -21,6 +23,38 @@ impl Catalog {
             return Err(self.not_found(name));
         }
         Ok(found)
+    }
+
+    /// The last name of the table that had a physical id at a time.
+    pub(crate) fn last_name_of(&self, physical_id: i64, at: Ts) -> Option<Name> {
+        let has_id = |it: &&Version<Summary>| {
+            it.contains(at) && it.value.writable_ids.contains(&physical_id)
+        };
+        // The id of a table without partitions is also its physical id.
+        let mut own = self.records.versions(physical_id).iter();
+        let mut all = self.records.tables.values().flatten();
+        let id = own.find(has_id).or_else(|| all.find(has_id))?.value.id;
+        let mut generations = self.generations.all.iter();
+        let generation = generations.find(|it| {
+            it.kind == Kind::Table && it.id == id && it.created <= Some(at) && at <= it.last
+        })?;
+        Some(self.generations.after_renames(generation).name.clone())
+    }
+
+    /// The last point in time before a job changed a definition. Rows are committed while it waits in the queue.
+    pub fn last_time_before(&self, job: &DdlJob) -> Ts {
+        let first_change = |id: &i64| {
+            let is_own = |at: &Ts| {
+                let maker = self
+                    .records
+                    .job_of(*at, |other| other.table_ids.contains(id));
+                maker.is_some_and(|maker| maker.id == job.id)
+            };
+            let versions = self.records.versions(*id).iter();
+            versions.flat_map(|it| [it.from, it.until]).find(is_own)
+        };
+        let first = job.table_ids.iter().filter_map(first_change).min();
+        first.map_or(job.started, Ts::prev)
     }
 
     /// The jobs that finished in the period, oldest first. With a name, those on anything that it has included.

@@ -6,6 +6,7 @@
 //! generations.rs  derives drops, truncations and renames, and resolves names
 //! listings.rs     lists generations and jobs
 //! definitions.rs  loads the definitions and counters of tables
+//! partitions.rs   selects partitions, also lost ones
 //! rows.rs         chooses where rows are read, and judges them
 //! new_ids.rs      decides whether the log has the rows that a backup of BR lacks
 //! omitted.rs      finds the tables that a filter has left out of such a backup
@@ -16,6 +17,7 @@ mod generations;
 mod listings;
 mod new_ids;
 mod omitted;
+mod partitions;
 mod records;
 mod rows;
 mod source;

@@ -115,6 +115,7 @@ pub(super) struct Summary {
     /// `false` while it is being created or dropped.
     pub is_public: bool,
     pub physical_ids: Vec<i64>,
+    pub writable_ids: Vec<i64>,
     pub partitions: usize,
     /// A column change is rewriting the rows.
     pub is_rewritten: bool,
@@ -136,6 +137,7 @@ impl Summary {
             kind,
             is_public: table.state.is_public(),
             physical_ids: table.physical_ids(),
+            writable_ids: table.writable_ids(),
             partitions: table.partitions().len(),
             is_rewritten: names.any(|name| name.starts_with(REWRITTEN_COLUMN)),
             is_indexed: table
@@ -179,7 +181,7 @@ impl Records {
     pub fn add_schema(&mut self, database: &[u8], table: Option<&[u8]>) -> pitr_rows::Result<()> {
         let database = Database::parse(database)?;
         let id = database.id;
-        if let Some(table) = table.map(Table::parse).transpose()? {
+        if let Some(table) = table.map(Table::parse_or_outline).transpose()? {
             self.backup_counters
                 .insert(table.id, Counters::of_backup(&table));
             self.tables
@@ -208,7 +210,7 @@ impl Records {
                 if self.has_backup && value.is_none() {
                     self.deletions.insert((id, database, from));
                 }
-                let table = value.map(Table::parse).transpose()?;
+                let table = value.map(Table::parse_or_outline).transpose()?;
                 let versions = self.tables.entry(id).or_default();
                 add_version(versions, database, times, table.as_ref().map(Summary::of));
             }

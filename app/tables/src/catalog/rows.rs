@@ -3,9 +3,10 @@
 use std::collections::BTreeSet;
 
 use pitr_failure::{Code, Exit, Failure, advice};
-use pitr_format::Ts;
+use pitr_format::{Ts, tidb_keys};
+use pitr_foundation::ranges::{self, RawRange};
 use pitr_timeline::br::{self, TableBackup};
-use pitr_timeline::{CheckedState, LogSource, When};
+use pitr_timeline::{Begin, CheckedState, KeySelection, LogSource, When};
 
 use super::records::Records;
 use super::{Catalog, Source, describe_flashback, new_ids, read_records, source};
@@ -43,6 +44,23 @@ impl Catalog {
             log.policy.snapshot_doubt = Some(describe_flashback(job));
         }
         Ok(Some(log))
+    }
+
+    /// The changes of all tables in a period, without the rows before it, and their keys.
+    pub(crate) fn all_changes(&self, [from, to]: [Ts; 2]) -> (LogSource, Vec<RawRange>) {
+        let (timeline, tables) = (self.source.timeline(), tidb_keys::all_tables());
+        let logged = timeline.info().logged_ranges();
+        let keys = logged.map_or(vec![tables.clone()], |logged| {
+            ranges::within(&logged, &tables)
+        });
+        let mut log = LogSource::at(timeline.clone(), When::at(to));
+        log.keys = KeySelection::Ranges(keys.clone());
+        log.policy.begin = Begin::After(from);
+        log.policy.accept_gaps = match &self.source {
+            Source::Log(source) => source.policy.accept_gaps,
+            Source::Br { archive, .. } => archive.accept_gaps,
+        };
+        (source::without_volumes(log), keys)
     }
 
     /// The physical ids of the tables that the backup does not have.

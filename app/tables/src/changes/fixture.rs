@@ -19,6 +19,8 @@ const TABLE_ID: i64 = 100;
 #[derive(Clone, Copy, PartialEq)]
 pub enum Key {
     Clustered,
+    /// Also, `u` is not unique.
+    ClusteredOnly,
     Nonclustered,
     None,
 }
@@ -37,11 +39,11 @@ pub fn table(key: Key) -> Table {
             "idx_cols": [{"name": name(title), "offset": offset, "length": -1}],
         })
     };
-    let mut indexes = vec![index(1, "u")];
+    let mut indexes = Vec::from_iter((key != Key::ClusteredOnly).then(|| index(1, "u")));
     indexes.extend((key == Key::Nonclustered).then(|| index(0, "id")));
     let id_flag = if key == Key::None { 0 } else { 3 };
     let info = json!({
-        "id": TABLE_ID, "name": name("t"), "state": 5, "version": 5, "pk_is_handle": key == Key::Clustered,
+        "id": TABLE_ID, "name": name("t"), "state": 5, "version": 5, "pk_is_handle": matches!(key, Key::Clustered | Key::ClusteredOnly),
         "cols": [column(0, "id", id_flag), column(1, "u", 0), column(2, "n", 0)], "index_info": indexes,
     });
     Table {

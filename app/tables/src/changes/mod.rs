@@ -5,6 +5,7 @@
 
 #[cfg(test)]
 pub(crate) mod fixture;
+mod reach;
 mod row;
 pub(crate) mod spill;
 mod transactions;
@@ -22,6 +23,8 @@ use pitr_rows::row::Decoder;
 use pitr_rows::value::Value;
 use pitr_timeline::LogSource;
 
+pub(crate) use self::reach::tables_of;
+pub use self::reach::{RowsByTable, TransactionId, describe_tables};
 pub use self::row::{Change, RowVersion, versions_of_row};
 pub use self::transactions::{Transaction, transactions};
 use crate::{Catalog, Name, Table};
@@ -55,6 +58,14 @@ impl Definition {
     pub fn decode<'a>(&'a self, key: &'a [u8], value: &'a [u8]) -> Result<Vec<Value<'a>>, Failure> {
         let decoded = self.decoder.decode(key, value);
         decoded.map_err(|error| self.table.failure(&error))
+    }
+
+    pub fn decode_optional<'a>(
+        &'a self,
+        key: &'a [u8],
+        value: Option<&'a [u8]>,
+    ) -> Result<Option<Vec<Value<'a>>>, Failure> {
+        value.map(|value| self.decode(key, value)).transpose()
     }
 
     pub fn row_id(&self, key: &[u8]) -> Result<Option<i64>, Failure> {

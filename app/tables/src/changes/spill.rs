@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use pitr_failure::{Code, Failure};
+use pitr_foundation::ranges::prefix_range;
 use pitr_restore_worker::engine::rocks::RocksEngine;
 use pitr_restore_worker::engine::{Engine, EngineCf, EngineError, EngineOp};
 
@@ -40,9 +41,19 @@ impl Spill {
 
     /// The entries of a section in the order of their keys, as they are now.
     pub fn entries(&self, section: u8) -> impl Iterator<Item = Result<Entry, Failure>> + '_ {
-        self.0.scan(CF, &[section], &[section + 1]).map(|pair| {
+        self.entries_below(section, &[])
+    }
+
+    /// Those whose keys begin with a prefix, without it.
+    pub fn entries_below(
+        &self,
+        section: u8,
+        prefix: &[u8],
+    ) -> impl Iterator<Item = Result<Entry, Failure>> + use<'_> {
+        let (start, end) = prefix_range(&in_section(section, prefix));
+        self.0.scan(CF, &start, &end).map(move |pair| {
             let (key, value) = pair.map_err(failure)?;
-            Ok((key[1..].to_vec(), value.into_vec()))
+            Ok((key[start.len()..].to_vec(), value.into_vec()))
         })
     }
 }

@@ -10,15 +10,18 @@ use pitr_operations::past::Options;
 use pitr_operations::past::scan::VersionSpan;
 
 use super::spill::{Spill, pack, unpack};
-use super::{Collector, Definitions, Listing, collect, open, ranges_of, source_of, unblock};
-use crate::{Catalog, Name};
+use super::{
+    Collector, Definitions, Listing, RowsByTable, TransactionId, collect, open, ranges_of,
+    source_of, tables_of, unblock,
+};
+use crate::{Catalog, Name, Table};
 
 /// The transactions that are counted in memory.
 const MAX_IN_MEMORY: usize = 100_000;
 const COUNTS: u8 = 0;
 
 /// What a transaction did to one table. A row whose stored key changed counts as deleted and as inserted.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Transaction {
     /// When it was committed. Two transactions can have the same.
     pub committed: Ts,
@@ -30,6 +33,8 @@ pub struct Transaction {
     pub updated: u64,
     /// The number of deleted rows.
     pub deleted: u64,
+    /// The other tables that it has changed; `None` if they could not be read.
+    pub other_tables: Option<RowsByTable>,
 }
 
 /// Lists the transactions that changed a table in the period of the catalog: the largest first, and the newest among equal ones.
@@ -49,8 +54,28 @@ pub async fn transactions(
         spill: Spill::create(data.scratch_dir())?,
     };
     let counter = collect(&data, &ranges_of(&tables), period, counter).await?;
-    let (entries, total) = unblock(&data, move || counter.largest(limit)).await?;
+    let (mut entries, total) = unblock(&data, move || counter.largest(limit)).await?;
     warnings.extend(catalog.judge(Some(data.plan())).warnings);
+    drop(data);
+
+    let commits = entries.iter().map(|it| it.committed).collect();
+    match Box::pin(tables_of(catalog, &commits, options)).await {
+        Ok(mut found) => {
+            let own = tables.last().map(Table::name);
+            for entry in &mut entries {
+                let (committed, started) = (entry.committed, entry.started);
+                let mut others = found
+                    .remove(&TransactionId { committed, started })
+                    .unwrap_or_default();
+                others.retain(|name, _| Some(name) != own.as_ref());
+                entry.other_tables = Some(others);
+            }
+        }
+        Err(failure) => warnings.push(format!(
+            "these transactions may have changed other tables too: {}",
+            failure.one_line()
+        )),
+    }
     Ok(Listing {
         entries,
         total,
@@ -119,6 +144,7 @@ impl Counter {
                 inserted,
                 updated,
                 deleted,
+                other_tables: None,
             };
             largest.push(Reverse((inserted + updated + deleted, transaction)));
             if largest.len() > limit {

@@ -13,6 +13,7 @@ use pitr_rows::{Error, csv, sql};
 use super::staging::cannot_write;
 use super::{Format, schema_files};
 use crate::table::{Table, decoding_failure};
+use crate::zone::Timestamps;
 
 /// A statement ends with the row that reaches this size, which is Dumpling's default. It is also the size of a write.
 const STATEMENT_BYTES: usize = 1_000_000;
@@ -21,7 +22,9 @@ const STATEMENT_BYTES: usize = 1_000_000;
 pub(super) struct Layout {
     pub physical_ids: Vec<i64>,
     name: String,
-    format: Format,
+    /// `None` for SQL.
+    dialect: Option<csv::Dialect>,
+    timestamps: Timestamps,
     decoder: Decoder,
     /// For each column of the decoder. A generated one cannot be assigned.
     is_written: Vec<bool>,
@@ -31,7 +34,11 @@ pub(super) struct Layout {
 
 impl Layout {
     /// `None` for a view or a sequence. Refuses a table that cannot be decoded.
-    pub fn of(table: &Table, format: Format) -> Result<Option<Self>, Failure> {
+    pub fn of(
+        table: &Table,
+        format: Format,
+        timestamps: Timestamps,
+    ) -> Result<Option<Self>, Failure> {
         let (name, info) = (table.name().to_string(), &table.info);
         if !info.has_rows() {
             return Ok(None);
@@ -41,25 +48,40 @@ impl Layout {
         let written = decoder.columns().iter().filter(|it| !it.is_generated());
         let names: Vec<_> = written.map(|column| column.name.as_str()).collect();
 
-        let mut file_start = Vec::new();
-        match format {
-            Format::Sql => file_start.extend(schema_files::session().into_bytes()),
-            Format::Csv => csv::write_header(names.iter().copied(), &mut file_start),
+        let (mut file_start, dialect) = (Vec::new(), format.dialect());
+        match dialect {
+            None => file_start.extend(schema_files::session_in(&timestamps).into_bytes()),
+            Some(dialect) => dialect.write_header(names.iter().copied(), &mut file_start),
         }
-        let mut target = sql::identifier(info.name.as_str());
-        if names.len() < info.visible_columns().len() {
-            let quoted: Vec<_> = names.iter().copied().map(sql::identifier).collect();
-            target += &format!(" ({})", quoted.join(","));
-        }
+        // The table into which they are loaded may have its columns in another order.
+        let quoted: Vec<_> = names.iter().copied().map(sql::identifier).collect();
+        let target = format!(
+            "{} ({})",
+            sql::identifier(info.name.as_str()),
+            quoted.join(",")
+        );
         Ok(Some(Layout {
             physical_ids: info.physical_ids(),
             name,
-            format,
+            dialect,
+            timestamps: match timestamps {
+                // The script that loads CSV adds the offset.
+                Timestamps::WithOffset(_) if dialect.is_some() => Timestamps::Utc,
+                other => other,
+            },
             is_written: is_written.collect(),
             decoder,
             file_start,
             statement_start: format!("INSERT INTO {target} VALUES\n"),
         }))
+    }
+
+    /// For the rows of only some partitions.
+    pub fn with_ids(self, physical_ids: Vec<i64>) -> Self {
+        Layout {
+            physical_ids,
+            ..self
+        }
     }
 }
 
@@ -72,6 +94,8 @@ pub(super) struct DataFile {
     pub bytes: u64,
     /// JSON values whose text does not show all of their types.
     pub retyped_documents: u64,
+    /// Timestamps whose text is also that of another point in time.
+    pub ambiguous_times: u64,
 }
 
 /// A [`DataFile`] that is being written. After an error, the file is unusable.
@@ -96,13 +120,14 @@ impl<'a> Writer<'a> {
                 rows: 0,
                 bytes: 0,
                 retyped_documents: 0,
+                ambiguous_times: 0,
             },
         })
     }
 
     pub fn add(&mut self, key: &[u8], row: &[u8]) -> Result<(), Failure> {
         let (layout, out) = (self.layout, &mut self.buffer);
-        if layout.format == Format::Sql {
+        if layout.dialect.is_none() {
             let before: &[u8] = if self.is_in_statement {
                 b",\n"
             } else {
@@ -113,8 +138,8 @@ impl<'a> Writer<'a> {
             self.is_in_statement = true;
         }
 
-        let (mut is_first, retyped) = (true, &mut self.written.retyped_documents);
-        let decoded = layout.decoder.for_each(key, row, |column, value| {
+        let (mut is_first, written) = (true, &mut self.written);
+        let decoded = layout.decoder.for_each(key, row, |column, mut value| {
             if !layout.is_written[column] {
                 return;
             }
@@ -122,11 +147,15 @@ impl<'a> Writer<'a> {
                 out.push(b',');
             }
             if matches!(&value, Value::Json(json) if !json.survives_as_text()) {
-                *retyped += 1;
+                written.retyped_documents += 1;
             }
-            match layout.format {
-                Format::Sql => sql::write_literal(&value, out),
-                Format::Csv => csv::write_field(&value, out),
+            if layout.decoder.columns()[column].is_timestamp() {
+                written.ambiguous_times += u64::from(layout.timestamps.is_ambiguous(&value));
+                value = layout.timestamps.convert(&value).unwrap_or(value);
+            }
+            match layout.dialect {
+                None => sql::write_literal(&value, out),
+                Some(dialect) => dialect.write_field(&value, out),
             }
         });
         decoded.map_err(|error| {
@@ -134,9 +163,9 @@ impl<'a> Writer<'a> {
             refusal(&error, place)
         })?;
 
-        match layout.format {
-            Format::Sql => out.push(b')'),
-            Format::Csv => out.extend_from_slice(csv::LINE_END),
+        match layout.dialect {
+            None => out.push(b')'),
+            Some(_) => out.extend_from_slice(csv::LINE_END),
         }
         self.written.rows += 1;
         if self.buffer.len() >= STATEMENT_BYTES {
@@ -205,7 +234,7 @@ pub(super) mod tests {
     }
 
     fn written(format: Format, rows: &[(Vec<u8>, Vec<u8>)]) -> Result<String, Failure> {
-        let layout = Layout::of(&table(7, "orders", ""), format)?.unwrap();
+        let layout = Layout::of(&table(7, "orders", ""), format, Timestamps::Utc)?.unwrap();
         let dir = tempfile::tempdir().unwrap();
         let mut writer = Writer::create(&layout, dir.path().join("0"), Bytes::new())?;
         for (key, value) in rows {
@@ -248,7 +277,9 @@ pub(super) mod tests {
     fn an_unknown_type_and_a_damaged_row_are_refused_by_name() {
         let mut unknown = table(7, "orders", "");
         Arc::make_mut(&mut unknown.info).columns[1].field_type.code = 255;
-        let refused = Layout::of(&unknown, Format::Sql).err().unwrap();
+        let refused = Layout::of(&unknown, Format::Sql, Timestamps::Utc)
+            .err()
+            .unwrap();
         assert_eq!(refused.code, Code::UnsupportedTable);
         assert_eq!(refused.place, "shop.orders");
 

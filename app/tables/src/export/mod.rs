@@ -5,6 +5,8 @@
 
 mod data_file;
 mod file_names;
+mod load_script;
+mod renaming;
 mod schema_files;
 mod staging;
 mod target;
@@ -17,28 +19,47 @@ use pitr_format::Ts;
 use pitr_foundation::plural::counted;
 use pitr_foundation::time;
 use pitr_restore_worker::Progress;
+use pitr_rows::csv::Dialect;
 use pitr_timeline::CheckedState;
 
 use self::data_file::{DataFile, Layout};
 use self::file_names::FileNames;
+use self::load_script::LoadScript;
+pub use self::load_script::NAME as LOAD_SCRIPT;
 use self::staging::Staging;
-use crate::{Catalog, Selected, Table};
+use crate::zone::{Timestamps, depends_on_zone};
+use crate::{Catalog, Name, Selected, Table, Zone};
 
 /// The format of the data files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Format {
     /// `INSERT` statements.
     Sql,
-    /// Comma-separated values, with a header.
+    /// Comma-separated values with a header, as Dumpling writes them.
     Csv,
+    /// The same as RFC 4180 defines them, for programs other than databases.
+    Rfc4180,
 }
 
 impl Format {
-    /// Its name, which is also the extension of its files.
+    /// The extension of its files.
     pub fn as_str(self) -> &'static str {
         match self {
             Format::Sql => "sql",
-            Format::Csv => "csv",
+            Format::Csv | Format::Rfc4180 => "csv",
+        }
+    }
+
+    /// Returns whether the export has a [`LOAD_SCRIPT`].
+    pub fn is_loadable(self) -> bool {
+        self != Format::Rfc4180
+    }
+
+    fn dialect(self) -> Option<Dialect> {
+        match self {
+            Format::Sql => None,
+            Format::Csv => Some(Dialect::Dumpling),
+            Format::Rfc4180 => Some(Dialect::Rfc4180),
         }
     }
 }
@@ -50,13 +71,28 @@ pub struct Request {
     pub to: PathBuf,
     /// The format of the data files.
     pub format: Format,
+    /// Another database, or for one table another name.
+    pub rename: Option<Name>,
+    /// Only the rows of these partitions; all if it is empty.
+    pub partitions: Vec<String>,
+    /// The zone of `TIMESTAMP` values, if it is not UTC.
+    pub zone: Option<Zone>,
     /// The directory for fetched data.
     pub temp_dir: PathBuf,
 }
 
+impl Request {
+    fn timestamps(&self, table: &Table) -> Timestamps {
+        match &self.zone {
+            Some(zone) => Timestamps::Local(zone.clone()),
+            None => Timestamps::preserving(&table.info, None),
+        }
+    }
+}
+
 /// A table, view or sequence that was exported.
 pub struct ExportedTable {
-    /// Its definition.
+    /// Its definition, with the name that it has in the files.
     pub table: Table,
     /// The number of its rows.
     pub rows: u64,
@@ -90,6 +126,34 @@ fn lossy_defaults(table: &Table) -> Vec<String> {
         .collect()
 }
 
+/// What is known of a table before its rows are read.
+struct Prepared {
+    /// With only the selected partitions.
+    read: Table,
+    written: Table,
+    schemas: Vec<(&'static str, String)>,
+}
+
+async fn prepare(
+    catalog: &Catalog,
+    table: &Table,
+    at: Ts,
+    request: &Request,
+) -> Result<(Prepared, Option<Layout>), Failure> {
+    let counters = catalog.counters(table, at).await?;
+    let written = renaming::table(table, request.rename.as_ref());
+    let read = table.with_partitions(&request.partitions);
+    let schemas = schema_files::of_table(&written, &counters)?;
+    let layout = Layout::of(&written, request.format, request.timestamps(table))?;
+    let physical_ids = read.info.physical_ids();
+    let prepared = Prepared {
+        read,
+        written,
+        schemas,
+    };
+    Ok((prepared, layout.map(|it| it.with_ids(physical_ids))))
+}
+
 /// Writes the selected tables into a directory. After a failure, the directory has no file of the export.
 pub async fn run(
     catalog: &Catalog,
@@ -98,18 +162,31 @@ pub async fn run(
     progress: Arc<Progress>,
 ) -> Result<Exported, Failure> {
     // Whatever the definitions or the verdict refuse is refused before the first file.
-    let (mut schemas, mut layouts) = (Vec::new(), Vec::new());
+    let mut judgement = selected.completeness.clone();
+    judgement
+        .warnings
+        .extend(renaming::check(selected, request.rename.as_ref())?);
+    let (mut tables, mut layouts) = (Vec::new(), Vec::new());
     for table in &selected.tables {
-        let counters = catalog.counters(table, selected.at).await?;
-        schemas.push(schema_files::of_table(table, &counters)?);
-        layouts.push(Layout::of(table, request.format)?);
+        match Box::pin(prepare(catalog, table, selected.at, request)).await {
+            Ok((prepared, layout)) => {
+                tables.push(prepared);
+                layouts.push(layout);
+            }
+            Err(refusal) if selected.is_database && is_about_definition(&refusal) => {
+                judgement.leave_out(&table.name(), &refusal);
+            }
+            Err(failure) => return Err(failure),
+        }
     }
-    let database_schema = schema_files::of_database(&selected.database)?;
+    let database = renaming::database(&selected.database, request.rename.as_ref());
+    let database_schema = schema_files::of_database(&database)?;
     let mut staging = Staging::open(&request.to)?;
     if catalog.is_confidential(&selected.tables) {
         staging.make_private()?;
     }
-    let state = Box::pin(open_rows(catalog, selected)).await?;
+    let read: Vec<_> = tables.iter().map(|it| it.read.clone()).collect();
+    let state = Box::pin(open_rows(catalog, &read, selected.at)).await?;
 
     let mut data_files = Vec::new();
     data_files.resize_with(layouts.len(), Vec::new);
@@ -120,49 +197,70 @@ pub async fn run(
         }
     }
 
-    let judgement = catalog.judge(state.as_ref());
+    let of_rows = catalog.judge(state.as_ref());
     let mut exported = Exported {
         tables: Vec::new(),
-        warnings: [&selected.completeness.warnings[..], &judgement.warnings[..]].concat(),
-        doubt: judgement
-            .doubt
-            .or_else(|| selected.completeness.doubt.clone()),
+        warnings: [judgement.warnings, of_rows.warnings].concat(),
+        doubt: of_rows.doubt.or(judgement.doubt),
     };
-    for ((table, schemas), data) in selected.tables.iter().zip(schemas).zip(data_files) {
+    let name = FileNames::of_database(&database).schema(schema_files::DATABASE);
+    let mut script = LoadScript::new(&database, &name, request.format);
+    staging.add_text(name, &database_schema)?;
+    for (prepared, data) in tables.into_iter().zip(data_files) {
+        let table = prepared.written;
         let names = FileNames::of_table(&table.database, &table.info);
-        exported.warnings.extend(warnings_of(table, &names, &data));
-        exported.warnings.extend(lossy_defaults(table));
+        exported
+            .warnings
+            .extend(warnings_of(&table, &names, &data, request));
+        exported.warnings.extend(lossy_defaults(&table));
 
         let mut files = Vec::new();
-        for (suffix, text) in schemas {
+        for (suffix, text) in prepared.schemas {
             let name = names.schema(suffix);
             staging.add_text(name.clone(), &text)?;
+            script.add_schema(suffix, &name);
             files.push(name);
         }
+        let (first_data, rows) = (files.len(), data.iter().map(|file| file.rows).sum());
         for (number, file) in data.iter().enumerate() {
             let name = names.data(number, request.format);
             staging.add_data(name.clone(), file.path.clone());
             files.push(name);
         }
+        script.add_rows(
+            &table,
+            &request.timestamps(&table),
+            &files[first_data..],
+            rows,
+        );
         exported.tables.push(ExportedTable {
-            table: table.clone(),
-            rows: data.iter().map(|file| file.rows).sum(),
+            table,
+            rows,
             bytes: data.iter().map(|file| file.bytes).sum(),
             files,
         });
     }
-    let name = FileNames::of_database(&selected.database).schema(schema_files::DATABASE);
-    staging.add_text(name, &database_schema)?;
+    if request.format.is_loadable() {
+        staging.add_text(LOAD_SCRIPT.to_owned(), &script.finish())?;
+    }
     staging.publish(&metadata(selected.at, exported.doubt.is_none()))?;
     Ok(exported)
+}
+
+fn is_about_definition(failure: &Failure) -> bool {
+    matches!(
+        failure.code,
+        Code::UnsupportedTable | Code::UndecodableRecord
+    )
 }
 
 /// Plans the rows from the metadata of their keys alone. `None` if there are only views and sequences.
 async fn open_rows(
     catalog: &Catalog,
-    selected: &Selected,
+    tables: &[Table],
+    at: Ts,
 ) -> Result<Option<CheckedState>, Failure> {
-    let Some(source) = catalog.rows(&selected.tables, [selected.at; 2]).await? else {
+    let Some(source) = catalog.rows(tables, [at; 2]).await? else {
         return Ok(None);
     };
     let mut log = source.choose().await?;
@@ -177,13 +275,36 @@ async fn open_rows(
 }
 
 /// How a table that is loaded from its files differs from the original.
-fn warnings_of(table: &Table, names: &FileNames, data: &[DataFile]) -> Vec<String> {
+fn warnings_of(
+    table: &Table,
+    names: &FileNames,
+    data: &[DataFile],
+    request: &Request,
+) -> Vec<String> {
     let (name, mut warnings) = (table.name(), Vec::new());
     let retyped: u64 = data.iter().map(|file| file.retyped_documents).sum();
     if retyped > 0 {
         warnings.push(format!(
             "{name}: dates, times and binary strings in {} are written as strings, as SELECT returns them",
             counted(retyped, "JSON value")
+        ));
+    }
+    let ambiguous: u64 = data.iter().map(|file| file.ambiguous_times).sum();
+    if ambiguous > 0 {
+        warnings.push(format!(
+            "{name}: {} in an hour that the zone has twice may be loaded an hour off; use `--time-zone` with an offset, or omit it",
+            counted(ambiguous, "TIMESTAMP value")
+        ));
+    }
+    if request.zone.is_none() && request.format.is_loadable() && depends_on_zone(&table.info) {
+        warnings.push(format!(
+            "{name} has expressions that depend on the time zone, and is loaded in the global zone of the server. If the application sets another, specify it with `--time-zone`"
+        ));
+    }
+    if let Some(policy) = table.info.policies().next() {
+        warnings.push(format!(
+            "{name}: its placement is loaded only if the cluster has the policy {:?} and any other that it names",
+            policy.as_str()
         ));
     }
     if table.info.ttl.as_ref().is_some_and(|ttl| ttl.enable) {

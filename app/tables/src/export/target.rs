@@ -228,11 +228,14 @@ mod tests {
     use super::*;
     use crate::export::Format;
     use crate::export::data_file::tests::{row, table};
+    use crate::zone::Timestamps;
 
     /// The ids of a table's partitions lie on both sides of another table's id.
     fn files(dir: &Path) -> Files {
         let partitions = r#""partition":{"enable":true,"type":2,"expr":"`id`","definitions":[{"id":8},{"id":9},{"id":12}]},"#;
-        let layout = |id, name, more| Layout::of(&table(id, name, more), Format::Csv).unwrap();
+        let layout = |id, name, more| {
+            Layout::of(&table(id, name, more), Format::Csv, Timestamps::Utc).unwrap()
+        };
         let layouts = vec![layout(7, "a", partitions), None, layout(10, "b", "")];
         Files::new(layouts, dir)
     }

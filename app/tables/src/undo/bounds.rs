@@ -15,8 +15,8 @@ pub(super) struct NearMisses {
 }
 
 impl NearMisses {
-    pub fn add(&mut self, selection: Selection, committed: Ts) {
-        let Selection::Period([since, until]) = selection else {
+    pub fn add(&mut self, selection: &Selection, committed: Ts) {
+        let Selection::Period([since, until]) = *selection else {
             return;
         };
         // A time without a logical part was typed with milliseconds or with seconds.

@@ -1,86 +1,84 @@
-//! Writes the SQL that undoes a transaction or a period. Nothing is executed.
+//! Writes the SQL that undoes transactions or a period. Nothing is executed.
 //!
-//! Later changes are protected twice. A row that the archive shows to have changed again is a conflict, and gets no statement. Every
-//! statement also requires the values that the undone changes left, which protects what is written after the end of the archive.
+//! Later changes are protected twice. A row whose values at the end of the archive are not those that the undone changes left is a
+//! conflict, and gets no statement. Every statement also requires these values, which protects what is written after that.
 //!
 //! ```text
+//! selection.rs    which changes
 //! scope.rs        which tables, and whether their definitions allow an undo
-//! journal.rs      collects each row before and after the period, and later changes
+//! target.rs       one of these tables
+//! journal.rs      collects the history of each changed row
+//! edit.rs         that history, and what can be done about it
 //! bounds.rs       the transactions that the period just misses
-//! unique_keys.rs  the values of unique keys, by which rows depend on each other
+//! moves.rs        the rows that got another key
+//! unique_keys.rs  the values of keys, by which rows depend on each other
 //! order.rs        finds the conflicts, and an order that violates no unique key
-//! statements.rs   the guarded statement for a row
-//! script.rs       the file: its session, its check of the definitions, its transactions and its count
+//! statements.rs   the guarded statements
+//! script.rs       the SQL file: its session, its check of the definitions, its transactions and its count
+//! conflicts.rs    the file of conflicts
+//! output_file.rs  how both are written
 //! ```
 
 mod bounds;
+mod conflicts;
+mod edit;
 mod journal;
+mod moves;
 mod order;
+mod output_file;
 mod scope;
 mod script;
+mod selection;
 mod statements;
+mod target;
 mod unique_keys;
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
+use pitr_foundation::plural::counted;
 use pitr_foundation::time;
 use pitr_operations::past::Options;
 
+pub use self::conflicts::{Conflict, path_beside as conflicts_path};
 use self::journal::Journal;
+use self::output_file::OutputFile;
 use self::script::Script;
+pub use self::selection::{Commit, Selection};
 use crate::changes::spill::Spill;
-use crate::changes::{ShownRow, collect, open, ranges_of, source_of, unblock};
-use crate::{Catalog, Name};
+use crate::changes::{collect, open, ranges_of, source_of, unblock};
+use crate::{Catalog, Name, Zone};
 
-/// The changes that are undone.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Selection {
-    /// Those of one transaction.
-    Transaction {
-        /// When it was committed.
-        committed: Ts,
-        /// When it began. It is needed if another one has the same commit.
-        started: Option<Ts>,
-    },
-    /// All after the first time, up to and including the second.
-    Period([Ts; 2]),
-}
-
-impl Selection {
-    /// The time whose rows are restored, and that of the last change that is undone.
-    pub fn period(self) -> [Ts; 2] {
-        match self {
-            Selection::Transaction { committed, .. } => [committed.prev(), committed],
-            Selection::Period(period) => period,
-        }
-    }
+/// What is undone of the selected changes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Scope {
+    /// Whole rows. Any later change of a row is a conflict.
+    #[default]
+    Rows,
+    /// The columns that were changed. Later changes of the others remain.
+    Columns,
+    /// Deleted rows come back as they were deleted. Nothing else changes.
+    Deletions,
 }
 
 /// What is undone, and where the SQL is written.
 #[derive(Clone, Debug)]
 pub struct Request {
-    /// Tables, or databases for all their tables.
+    /// Tables, or databases for all their tables. If empty, those that the selected transactions changed.
     pub names: Vec<Name>,
     /// Their changes.
     pub selection: Selection,
+    /// Which part of these.
+    pub scope: Scope,
+    /// The zone in which the application writes, if it is not the global one of the server.
+    pub zone: Option<Zone>,
     /// A file that does not exist, or that an earlier undo wrote.
     pub to: PathBuf,
 }
 
-/// A row that is not restored, because of a later change.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Conflict {
-    /// Its table.
-    pub name: Name,
-    /// Its primary key. Without one, its `_tidb_rowid` and all its columns.
-    pub row: ShownRow,
-    /// The commit of a later change of it, or of a row that has one of its unique values.
-    pub changed: Ts,
-}
-
-/// The numbers of rows.
+/// The numbers of rows. A row that was moved to another key counts as inserted and as deleted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
     /// Those that the SQL inserts again.
@@ -89,8 +87,10 @@ pub struct Counts {
     pub updates: u64,
     /// Those that it deletes.
     pub deletes: u64,
-    /// Those that it leaves alone.
+    /// Those that it leaves wrong.
     pub conflicts: u64,
+    /// Those that have their old values again.
+    pub already_restored: u64,
 }
 
 impl Counts {
@@ -98,20 +98,32 @@ impl Counts {
     pub fn expected(&self) -> u64 {
         self.inserts + self.updates + self.deletes
     }
+
+    fn plus(self, other: &Counts) -> Counts {
+        Counts {
+            inserts: self.inserts + other.inserts,
+            updates: self.updates + other.updates,
+            deletes: self.deletes + other.deletes,
+            conflicts: self.conflicts + other.conflicts,
+            already_restored: self.already_restored + other.already_restored,
+        }
+    }
 }
 
 /// A written file.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Written {
     /// What it does.
     pub counts: Counts,
+    /// The same for each table that the undone changes have reached.
+    pub tables: BTreeMap<Name, Counts>,
     /// What the user has to know, besides the warnings of the catalog.
     pub warnings: Vec<String>,
     /// Why the rows may differ from those of the cluster. The caller returns it after reporting the result.
     pub doubt: Option<Failure>,
 }
 
-/// Writes the file, and then reports each conflict. The period of the catalog must extend to the end of the archive.
+/// Writes the files, and then reports each conflict. The period of the catalog must extend to the end of the archive.
 pub async fn run(
     catalog: &Catalog,
     request: &Request,
@@ -121,37 +133,69 @@ pub async fn run(
     let [since, until] = request.selection.period();
     check_period([since, until], catalog.period())?;
     let period = [since, catalog.period()[1]];
-    let (tables, mut warnings) = scope::select(catalog, &request.names, since).await?;
-    let mut script = Script::create(&request.to, catalog.is_confidential(&tables))?;
+    let (tables, mut judgement) = Box::pin(scope::select(catalog, request, options)).await?;
+    let is_private = catalog.is_confidential(&tables);
+    let script = Script::create(&request.to, is_private)?;
+    let conflicts = conflicts::create(&request.to, is_private)?;
 
     let data = open(source_of(catalog, &tables, period).await?, options.clone()).await?;
-    let spill = Spill::create(data.scratch_dir())?;
-    let journal = Journal::new(&tables, request.selection, spill)?;
+    let journal = Journal::new(&tables, request, Spill::create(data.scratch_dir())?)?;
     let mut journal = collect(&data, &ranges_of(&tables), period, journal).await?;
-    let judgement = catalog.judge(Some(data.plan()));
+    request.selection.require_found(&journal.transactions)?;
+    if !request.names.is_empty() {
+        let others = scope::other_tables(catalog, &tables, &journal.transactions, options);
+        judgement.warnings.extend(Box::pin(others).await);
+    }
+    judgement.merge(catalog.judge(Some(data.plan())));
 
     let is_exact = judgement.doubt.is_none();
-    let (journal, counts, notes) = unblock(&data, move || {
-        journal.finish()?;
-        let edited = journal.edited_tables()?;
-        script.begin([since, until, period[1]], &edited, is_exact)?;
-        let (counts, notes) = order::write(&journal, &mut script)?;
-        if counts == Counts::default() {
-            return Err(nothing_to_undo([since, until], &journal));
-        }
-        script.publish(&counts)?;
-        Ok((journal, counts, notes))
+    let (journal, mut written) = unblock(&data, move || {
+        let times = [since, until, period[1]];
+        let written = write_files(&mut journal, script, conflicts, times, is_exact)?;
+        Ok((journal, written))
     })
     .await?;
-    order::report_conflicts(&journal, report)?;
+    conflicts::report(&journal, report)?;
 
-    warnings.extend(journal.near_misses.warnings());
+    written.warnings.extend(judgement.warnings);
+    written.doubt = judgement.doubt;
+    Ok(written)
+}
+
+/// `times` are the undone period and the end of the archive.
+fn write_files(
+    journal: &mut Journal,
+    mut script: Script,
+    conflicts: OutputFile,
+    times: [Ts; 3],
+    is_exact: bool,
+) -> Result<Written, Failure> {
+    journal.finish()?;
+    let mut warnings = journal.near_misses.warnings();
+    if journal.moved_rows > 0 {
+        warnings.push(format!(
+            "the undo leaves out {} that the same transaction inserted again under another key; omit `--only` to move them back",
+            counted(journal.moved_rows, "deleted row")
+        ));
+    }
+    let edited = journal.edited_tables()?;
+    if edited.is_empty() {
+        return Err(nothing_to_undo(journal.scope, times, warnings));
+    }
+
+    script.begin(times, &edited, is_exact)?;
+    let (tables, notes) = order::write(journal, &mut script)?;
+    let counts = tables.values().fold(Counts::default(), Counts::plus);
+    conflicts::write(journal, conflicts)?;
+    script.publish(&counts)?;
+
     warnings.extend(notes);
-    warnings.extend(judgement.warnings);
+    warnings.extend(scope::warnings_about(journal, &edited));
     Ok(Written {
         counts,
+        tables,
         warnings,
-        doubt: judgement.doubt,
+        doubt: None,
     })
 }
 
@@ -180,11 +224,18 @@ fn check_period([since, until]: [Ts; 2], [first, last]: [Ts; 2]) -> Result<(), F
     Err(Failure::new(Code::BadTime, what).action(action))
 }
 
-fn nothing_to_undo(period: [Ts; 2], journal: &Journal) -> Failure {
-    let [since, until] = period.map(time::line);
-    let what = format!("no row of these tables differs between {since} and {until}");
-    let parts = [vec![what], journal.near_misses.warnings()].concat();
-    Failure::new(Code::NoChangedRows, parts.join("; "))
+fn nothing_to_undo(scope: Scope, times: [Ts; 3], warnings: Vec<String>) -> Failure {
+    let [since, until, _] = times.map(time::line);
+    let verb = if scope == Scope::Deletions {
+        "was deleted"
+    } else {
+        "differs"
+    };
+    let what = format!("no row of these tables {verb} between {since} and {until}");
+    Failure::new(
+        Code::NoChangedRows,
+        [vec![what], warnings].concat().join("; "),
+    )
 }
 
 #[cfg(test)]

@@ -8,26 +8,46 @@ use std::collections::{BTreeMap, BTreeSet};
 use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
 use pitr_foundation::time;
+use pitr_operations::past::Options;
 use pitr_rows::catalog::{self, Column, ForeignKey};
 
+use super::Request;
+use super::journal::{Journal, MAX_TRANSACTIONS};
 use crate::catalog::Kind;
-use crate::{Catalog, Name, Table, TableVersion};
+use crate::changes::{Definition, TransactionId, describe_tables, tables_of};
+use crate::zone::Timestamps;
+use crate::{Catalog, Judgement, Name, Table, TableVersion};
 
-/// Returns the newest definitions of the tables, and warnings.
+/// Returns the newest definitions of the tables, and what is left out.
 pub(super) async fn select(
     catalog: &Catalog,
-    names: &[Name],
-    since: Ts,
-) -> Result<(Vec<Table>, Vec<String>), Failure> {
-    let (mut tables, mut warnings) = (BTreeMap::new(), Vec::new());
-    for name in names {
+    request: &Request,
+    options: &Options,
+) -> Result<(Vec<Table>, Judgement), Failure> {
+    let since = request.selection.period()[0];
+    let names = match &request.names[..] {
+        [] => names_in_transactions(catalog, request, options).await?,
+        names => names.to_vec(),
+    };
+    let (mut tables, mut judgement, mut warnings) =
+        (BTreeMap::new(), Judgement::default(), Vec::new());
+    for name in &names {
         let selected = catalog.newest(name).await?;
         if selected.tables.iter().all(|table| !table.info.has_rows()) {
             let what = format!("{name} is neither a table nor a database with tables");
             return Err(Failure::new(Code::BadArguments, what));
         }
+        let mut refused = Vec::new();
         for table in &selected.tables {
             if !table.info.has_rows() {
+                continue;
+            }
+            if let Err(refusal) = Definition::of(table.clone()) {
+                if name.table.is_some() {
+                    return Err(refusal);
+                }
+                judgement.leave_out(&table.name(), &refusal);
+                refused.push(table.info.id);
                 continue;
             }
             let versions = catalog.versions(table).await?;
@@ -37,7 +57,8 @@ pub(super) async fn select(
 
         // The rows of a table that was dropped or truncated are not deleted one by one, so no statement brings them back.
         let generations = catalog.generations(Some(name))?.into_iter();
-        let lost = generations.filter(|it| it.kind == Kind::Table && !tables.contains_key(&it.id));
+        let is_known = |id: &i64| tables.contains_key(id) || refused.contains(id);
+        let lost = generations.filter(|it| it.kind == Kind::Table && !is_known(&it.id));
         for generation in lost {
             if generation.ending.is_none() {
                 warnings.push(format!(
@@ -63,8 +84,92 @@ pub(super) async fn select(
         }
     }
     let tables: Vec<_> = tables.into_values().collect();
-    warnings.extend(foreign_key_warnings(catalog, &tables).await?);
-    Ok((tables, warnings))
+    if let Some(refusal) = judgement.doubt.as_ref().filter(|_| tables.is_empty()) {
+        return Err(refusal.clone());
+    }
+    let has_foreign_keys = tables.iter().any(|it| !it.info.foreign_keys.is_empty());
+    if has_foreign_keys || has_children(catalog, &tables).await? {
+        warnings.push(
+            "the SQL runs without foreign key checks, so that nothing cascades to later rows; afterwards, look for rows without a parent"
+                .to_owned(),
+        );
+    }
+    judgement.warnings.extend(warnings);
+    Ok((tables, judgement))
+}
+
+async fn names_in_transactions(
+    catalog: &Catalog,
+    request: &Request,
+    options: &Options,
+) -> Result<Vec<Name>, Failure> {
+    let selection = &request.selection;
+    let commits = selection.commits().iter().map(|it| it.committed).collect();
+    let mut found = tables_of(catalog, &commits, options).await?;
+    found.retain(|id, _| selection.contains(*id));
+    let ids = found.keys().copied().collect();
+    selection.require_found(&ids)?;
+    selection.require_distinct(&ids)?;
+    let names: BTreeSet<_> = found.into_values().flat_map(BTreeMap::into_keys).collect();
+    Ok(names.into_iter().collect())
+}
+
+/// Returns a warning if the undone transactions have also changed tables that the user has not named, or if that is not known.
+pub(super) async fn other_tables(
+    catalog: &Catalog,
+    tables: &[Table],
+    undone: &BTreeSet<TransactionId>,
+    options: &Options,
+) -> Option<String> {
+    let unknown =
+        |why: String| format!("these transactions may have changed other tables too: {why}");
+    if undone.len() > MAX_TRANSACTIONS {
+        return Some(unknown(format!(
+            "that is looked up for {MAX_TRANSACTIONS} at most"
+        )));
+    }
+    let commits = undone.iter().map(|id| id.committed).collect();
+    let found = match tables_of(catalog, &commits, options).await {
+        Ok(found) => found,
+        Err(failure) => return Some(unknown(failure.one_line())),
+    };
+
+    let mut others = BTreeMap::new();
+    for (name, rows) in undone.iter().filter_map(|id| found.get(id)).flatten() {
+        *others.entry(name.clone()).or_default() += rows;
+    }
+    for table in tables {
+        others.remove(&table.name());
+    }
+    (!others.is_empty()).then(|| {
+        format!(
+            "the undone changes also reached {}, which this file leaves wrong. Name these tables too, or use `--transaction` without names",
+            describe_tables(&others)
+        )
+    })
+}
+
+/// What can go wrong with the restored rows of these tables.
+pub(super) fn warnings_about(journal: &Journal, edited: &[&Table]) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for target in &journal.targets {
+        let table = &target.definition.table;
+        if edited.iter().all(|it| it.info.id != table.info.id) {
+            continue;
+        }
+        let name = table.name();
+        if table.info.ttl.as_ref().is_some_and(|ttl| ttl.enable) {
+            warnings.push(format!(
+                "{name} has a TTL, which deletes the restored rows again if they have expired. To prevent that, set `TTL_ENABLE = 'OFF'` first"
+            ));
+        }
+        if matches!(target.timestamps, Timestamps::WithOffset(None)) {
+            warnings.push(format!(
+                "{name} has expressions that depend on the time zone, and is written in the global zone of the server. If the application sets another, specify it with `--time-zone`"
+            ));
+        }
+    }
+    warnings
 }
 
 pub(super) fn newest_definition(
@@ -115,38 +220,21 @@ fn has_same_values(left: &Column, right: &Column) -> bool {
     described(left) == described(right)
 }
 
-/// A cascade is an ordinary change of the child table, and the SQL runs without foreign key checks so that it causes none.
-async fn foreign_key_warnings(catalog: &Catalog, tables: &[Table]) -> Result<Vec<String>, Failure> {
+/// Returns whether a table in one of their databases has a foreign key to these tables.
+async fn has_children(catalog: &Catalog, tables: &[Table]) -> Result<bool, Failure> {
     let names: Vec<_> = tables.iter().map(Table::name).collect();
     let refers_to_selected = |key: &ForeignKey| {
-        let parent = Name {
-            database: key.ref_schema.to_string(),
-            table: Some(key.ref_table.to_string()),
-        };
+        let parent = Name::of_parent(key);
         names.iter().any(|name| name.matches(&parent))
     };
-    let mut has_keys = tables.iter().any(|it| !it.info.foreign_keys.is_empty());
-    let mut warnings = Vec::new();
     let databases: BTreeSet<_> = names.iter().map(|name| name.database.clone()).collect();
     for database in databases {
         let table = None;
-        for child in catalog.newest(&Name { database, table }).await?.tables {
-            if child.info.foreign_keys.iter().any(refers_to_selected)
-                && !names.contains(&child.name())
-            {
-                has_keys = true;
-                warnings.push(format!(
-                    "{} has a foreign key to these tables; name it too, to undo what has cascaded to it",
-                    child.name()
-                ));
-            }
+        let children = catalog.newest(&Name { database, table }).await?.tables;
+        let mut keys = children.iter().flat_map(|child| &child.info.foreign_keys);
+        if keys.any(refers_to_selected) {
+            return Ok(true);
         }
     }
-    if has_keys {
-        warnings.push(
-            "the SQL runs without foreign key checks, so that nothing cascades to later rows; afterwards, look for rows without a parent"
-                .to_owned(),
-        );
-    }
-    Ok(warnings)
+    Ok(false)
 }

@@ -1,61 +1,65 @@
 //! The file of an undo: its session, its transactions, and the count of the rows that it changed.
 //!
-//! Comments contain only times and numbers, since a name or a value could end them.
+//! Comments contain only times and numbers, since a name or a value could end them. What only TiDB understands is in a comment
+//! with a version that MySQL has not reached: TiDB executes it whatever the version is, and no client removes it.
 
-use std::fs::{self, File};
-use std::io::{self, BufWriter, ErrorKind, Read, Write};
-use std::path::{Path, PathBuf};
+use std::collections::BTreeMap;
+use std::path::Path;
 
-use pitr_failure::{Code, Failure};
+use pitr_failure::Failure;
 use pitr_format::Ts;
-use pitr_foundation::storage::private_files;
 use pitr_foundation::time;
 use pitr_rows::sql;
 use pitr_rows::value::Value;
 
 use super::Counts;
+use super::output_file::OutputFile;
+use super::statements::{Row, Shape, Statement};
 use crate::Table;
+use crate::zone::Timestamps;
 
 const FIRST_LINE: &str = "-- Written by tikv-pitr tables undo.\n";
 /// A transaction ends after this many rows,
 const MAX_ROWS: usize = 1_000;
 /// or after this much SQL.
 const MAX_BYTES: usize = 4 << 20;
+/// The rows of a statement. Its cost grows with their square.
+const BATCH_ROWS: usize = 100;
+const BATCH_BYTES: usize = 256 << 10;
+/// The statements that are being filled at a time.
+const OPEN_BATCHES: usize = 32;
+
+const BEGIN: &str = "BEGIN /*!99999 PESSIMISTIC */;\n";
 
 /// SQL cannot raise an error, so the message is the name of a missing column.
 const ALTERED: &str = "Nothing is restored: a table was altered after the end of the archive. Wait for the log, and write this file again";
 
-/// See the module. The file gets its name when it is complete.
+/// See the module.
 pub(super) struct Script {
-    path: PathBuf,
-    partial: PathBuf,
-    out: BufWriter<File>,
+    out: OutputFile,
+    batches: BTreeMap<Shape, Batch>,
+    /// The value of `time_zone`.
+    zone: String,
+    /// Whether the open transaction is that of a [group](Script::begin_group).
+    is_in_group: bool,
     /// The rows and bytes of the open transaction.
     rows: usize,
     bytes: usize,
 }
 
+#[derive(Default)]
+struct Batch {
+    rows: Vec<Row>,
+    bytes: usize,
+}
+
 impl Script {
     pub fn create(path: &Path, is_private: bool) -> Result<Self, Failure> {
-        let failure = |error: io::Error| Failure::of_path(Code::CannotWriteFile, path, error);
-        if !is_replaceable(path).map_err(failure)? {
-            let what = "it exists, and is not the file of an earlier undo";
-            return Err(Failure::of_path(Code::CannotWriteFile, path, what)
-                .action("set `--to` to the name of a new file"));
-        }
-        let mut partial = path.as_os_str().to_owned();
-        partial.push(format!(".{}.partial", std::process::id()));
-        let file = if is_private {
-            // A killed process may have had the same id.
-            let _ = fs::remove_file(&partial);
-            private_files::create(partial.as_ref())
-        } else {
-            File::create(&partial)
-        };
         Ok(Script {
-            path: path.to_owned(),
-            out: BufWriter::new(file.map_err(failure)?),
-            partial: partial.into(),
+            out: OutputFile::create(path, FIRST_LINE, is_private)?,
+            batches: BTreeMap::new(),
+            zone: Timestamps::Utc.session_zone(),
+            is_in_group: false,
             rows: 0,
             bytes: 0,
         })
@@ -77,13 +81,15 @@ impl Script {
         self.write(&format!(
             "{FIRST_LINE}\
              -- It undoes changes after {since}, up to {until}.\n\
-             -- Rows that were changed again up to {end} are omitted.\n\
+             -- Rows that were changed again up to {end} are omitted, and are listed in the file of conflicts.\n\
              -- A statement has no effect if its row was changed after that, so the file can be run again.\n\
              -- Run it in a session of its own. Its last statement shows how many rows it restored.\n\
              {doubt}{}\
              SET foreign_key_checks = 0;\n\
-             SET tidb_opt_write_row_id = 1;\n\
-             SET @restored = 0;\n",
+             -- If an error ends a transaction, its other statements must not commit by themselves.\n\
+             SET autocommit = 0;\n\
+             /*!99999 SET tidb_opt_write_row_id = 1 */;\n\
+             SET @restored = 0, @rows = 0;\n",
             sql::SESSION
         ))?;
         self.require_definitions(tables, times[2])
@@ -103,7 +109,7 @@ impl Script {
             );
             self.write(&format!(
                 "SET @altered = @altered - (SELECT COUNT(*) FROM information_schema.tables WHERE {is_named} \
-                 AND tidb_table_id = {} AND create_time <= FROM_UNIXTIME({seconds}.{millis:03}));\n",
+                 /*!99999 AND tidb_table_id = {} AND create_time <= FROM_UNIXTIME({seconds}.{millis:03}) */);\n",
                 table.info.id
             ))?;
             if table.info.partitions().is_empty() {
@@ -115,7 +121,7 @@ impl Script {
             let ids = table.info.physical_ids();
             let listed: Vec<_> = ids.iter().map(i64::to_string).collect();
             self.write(&format!(
-                "SET @altered = @altered + {} - (SELECT COUNT(IF(tidb_partition_id IN ({}), 1, NULL)) \
+                "SET @altered = @altered + {} - (SELECT COUNT(IF(/*!99999 tidb_partition_id IN ({}) AND */ TRUE, 1, NULL)) \
                  FROM information_schema.partitions WHERE {is_named});\n",
                 ids.len(),
                 listed.join(", ")
@@ -129,16 +135,45 @@ impl Script {
         ))
     }
 
-    /// Adds the SQL for one row. Its last statement changes that row or none.
-    pub fn add(&mut self, statement: &str) -> Result<(), Failure> {
-        if self.rows == 0 {
-            self.write("BEGIN PESSIMISTIC;\n")?;
+    /// Adds a row to a statement, which may be written after those of later rows.
+    pub fn add(&mut self, statement: Statement) -> Result<(), Failure> {
+        let Statement { shape, row, .. } = statement;
+        if statement.is_solitary {
+            return self.write_statement(&shape, &[row]);
         }
-        self.write(statement)?;
-        self.write(";\nSET @restored = @restored + ROW_COUNT();\n")?;
-        self.rows += 1;
-        self.bytes += statement.len();
-        if self.rows >= MAX_ROWS || self.bytes >= MAX_BYTES {
+        let mut batch = self.batches.remove(&shape).unwrap_or_default();
+        batch.bytes += row.bytes();
+        batch.rows.push(row);
+        if batch.rows.len() == BATCH_ROWS || batch.bytes >= BATCH_BYTES {
+            return self.write_statement(&shape, &batch.rows);
+        }
+        if self.batches.len() == OPEN_BATCHES {
+            self.end_batches()?;
+        }
+        self.batches.insert(shape, batch);
+        Ok(())
+    }
+
+    /// Writes the rows that were added, so that later ones follow them.
+    pub fn end_batches(&mut self) -> Result<(), Failure> {
+        let mut batches = std::mem::take(&mut self.batches).into_iter();
+        batches.try_for_each(|(shape, batch)| self.write_statement(&shape, &batch.rows))
+    }
+
+    fn write_statement(&mut self, shape: &Shape, rows: &[Row]) -> Result<(), Failure> {
+        if self.zone != shape.zone {
+            self.zone.clone_from(&shape.zone);
+            self.write(&format!("SET time_zone = {};\n", shape.zone))?;
+        }
+        if self.rows == 0 && !self.is_in_group {
+            self.write(BEGIN)?;
+        }
+        let sql = shape.sql(rows);
+        self.write(&sql)?;
+        self.write(";\nSET @rows = @rows + ROW_COUNT();\n")?;
+        self.rows += rows.len();
+        self.bytes += sql.len();
+        if !self.is_in_group && (self.rows >= MAX_ROWS || self.bytes >= MAX_BYTES) {
             self.commit()?;
         }
         Ok(())
@@ -146,84 +181,51 @@ impl Script {
 
     fn commit(&mut self) -> Result<(), Failure> {
         if self.rows > 0 {
-            self.write("EXECUTE rollback_if_altered;\nCOMMIT;\n")?;
+            self.write("EXECUTE rollback_if_altered;\nCOMMIT;\nSET @restored = @restored + @rows, @rows = 0;\n")?;
         }
         (self.rows, self.bytes) = (0, 0);
         Ok(())
     }
 
-    /// Begins a transaction that deletes some rows and inserts each again.
-    pub fn begin_exchange(&mut self) -> Result<(), Failure> {
+    /// Begins a transaction that deletes some rows and inserts their old versions.
+    pub fn begin_group(&mut self) -> Result<(), Failure> {
+        self.end_batches()?;
         self.commit()?;
-        self.write(
-            "-- These rows have exchanged unique values. All of them are restored, or none.\n\
-             BEGIN PESSIMISTIC;\n\
-             SET @steps = 0;\n",
-        )
-    }
-
-    pub fn add_to_exchange(&mut self, statement: &str) -> Result<(), Failure> {
-        self.write(statement)?;
-        self.write(";\nSET @steps = @steps + ROW_COUNT();\n")
+        self.is_in_group = true;
+        self.write("-- These rows were moved, or depend on each other. All of them are restored, or none.\n")?;
+        self.write(BEGIN)
     }
 
     /// The server decides whether to commit, because a client may continue after an error, and a deleted row would then be lost.
-    pub fn end_exchange(&mut self, rows: usize) -> Result<(), Failure> {
-        let steps = 2 * rows;
+    pub fn end_group(&mut self, keys: usize) -> Result<(), Failure> {
+        self.end_batches()?;
+        let is_complete = format!("@rows = {} AND @altered = 0", self.rows);
+        (self.is_in_group, self.rows, self.bytes) = (false, 0, 0);
         self.write(&format!(
-            "EXECUTE rollback_if_altered;\n\
-             SET @statement = IF(@steps = {steps}, 'COMMIT', 'ROLLBACK');\n\
+            "SET @statement = IF({is_complete}, 'COMMIT', 'ROLLBACK');\n\
              PREPARE conditional FROM @statement;\n\
              EXECUTE conditional;\n\
              ROLLBACK;\n\
-             SET @restored = @restored + IF(@steps = {steps}, {rows}, 0);\n"
+             SET @restored = @restored + IF({is_complete}, {keys}, 0), @rows = 0;\n"
         ))
     }
 
     pub fn publish(mut self, counts: &Counts) -> Result<(), Failure> {
+        self.end_batches()?;
         self.commit()?;
-        let expected = counts.expected();
+        let (statements, conflicts) = (counts.expected(), counts.conflicts);
         self.write(&format!(
-            "SET tidb_opt_write_row_id = DEFAULT;\n\
-             SET foreign_key_checks = DEFAULT;\n\
+            "/*!99999 SET tidb_opt_write_row_id = DEFAULT */;\n\
+             SET foreign_key_checks = DEFAULT, autocommit = 1;\n\
              SET @restored = IF(@altered = 0, @restored, 0);\n\
-             SELECT @restored AS restored, {expected} - @restored AS skipped;\n"
+             -- The skipped rows include the {conflicts} in conflict.\n\
+             SELECT @restored AS restored, {} - @restored AS skipped;\n",
+            statements + conflicts
         ))?;
-        let synced = self
-            .out
-            .flush()
-            .and_then(|()| self.out.get_ref().sync_all());
-        let renamed = synced.and_then(|()| fs::rename(&self.partial, &self.path));
-        renamed.map_err(|error| self.failure(error))
+        self.out.publish()
     }
 
     fn write(&mut self, text: &str) -> Result<(), Failure> {
-        let written = self.out.write_all(text.as_bytes());
-        written.map_err(|error| self.failure(error))
-    }
-
-    fn failure(&self, error: io::Error) -> Failure {
-        Failure::of_path(Code::CannotWriteFile, &self.path, error)
-    }
-}
-
-impl Drop for Script {
-    fn drop(&mut self) {
-        // It no longer exists if the file was published.
-        let _ = fs::remove_file(&self.partial);
-    }
-}
-
-fn is_replaceable(path: &Path) -> io::Result<bool> {
-    match fs::symlink_metadata(path) {
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(true),
-        Err(error) => Err(error),
-        Ok(metadata) if !metadata.is_file() => Ok(false),
-        Ok(_) => {
-            let mut start = Vec::new();
-            let mut limited = File::open(path)?.take(FIRST_LINE.len() as u64);
-            limited.read_to_end(&mut start)?;
-            Ok(start.is_empty() || start == FIRST_LINE.as_bytes())
-        }
+        self.out.write(text)
     }
 }

@@ -1,6 +1,7 @@
-//! The statement for a row. Each is one line, unless a name has a line break, and has no effect if the row is not as expected.
+//! The statements that restore rows. They have no effect on a row that is not as expected. Rows with one [`Shape`] share a statement.
 //!
-//! `IGNORE` skips a statement whose unique values another row has taken.
+//! `IGNORE` skips a row whose unique values another row has taken. Released versions of TiDB select the wrong partition for `<=>`
+//! (pingcap/tidb#61176), and for `=` or `IN` on `_tidb_rowid` (#54583, #45889), so neither is used.
 
 use pitr_failure::Failure;
 use pitr_rows::catalog::Column;
@@ -8,141 +9,285 @@ use pitr_rows::keys::split_row_key;
 use pitr_rows::sql::{identifier, portable_literal, qualified};
 use pitr_rows::value::Value;
 
-use super::journal::{Edit, Target};
+use super::edit::Values;
+use super::target::Target;
 
-/// A version of a row.
-pub(super) struct Row<'a> {
-    target: &'a Target,
-    key: &'a [u8],
-    row_id: Option<i64>,
-    pub values: Vec<Value<'a>>,
+const ROW_ID: &str = "_tidb_rowid";
+
+/// The SQL for one row.
+pub(super) struct Statement {
+    pub shape: Shape,
+    pub row: Row,
+    /// One of its literals could change its meaning beside those of other rows.
+    pub is_solitary: bool,
 }
 
-impl<'a> Row<'a> {
-    /// The row before and after an edit.
-    pub fn of(target: &'a Target, edit: &'a Edit) -> Result<[Option<Self>; 2], Failure> {
-        let (definition, key) = (&target.definition, &edit.key[..]);
-        let decode = |stored: &'a [u8]| {
-            Ok::<_, Failure>(Row {
-                target,
-                key,
-                row_id: definition.row_id(key)?,
-                values: definition.decode(key, stored)?,
-            })
-        };
-        Ok([
-            edit.before.as_deref().map(decode).transpose()?,
-            edit.after.as_deref().map(decode).transpose()?,
-        ])
-    }
-
-    pub fn delete(&self) -> String {
-        format!("DELETE FROM {} WHERE {}", self.source(), self.guard())
-    }
-
-    /// A column that is `ON UPDATE CURRENT_TIMESTAMP` is always assigned, because TiDB would otherwise set it.
-    pub fn update_to(&self, restored: &Row<'_>) -> String {
-        let assigned = restored.assignable().zip(self.assignable());
-        let mut assignments: Vec<_> = assigned
-            .filter(|((column, old), (_, new))| old != new || column.is_on_update_now())
-            .map(|(restored, _)| restored)
-            .collect();
-        if assignments.is_empty() {
-            // Only a generated column differs.
-            assignments.extend(restored.assignable());
-        }
-        let assignments: Vec<_> = assignments
-            .into_iter()
-            .map(|(column, value)| format!("{} = {}", name_of(column), literal(value)))
-            .collect();
-        format!(
-            "UPDATE IGNORE {} SET {} WHERE {}",
-            self.source(),
-            assignments.join(", "),
-            self.guard()
-        )
-    }
-
-    /// Without a key, only the old `_tidb_rowid` keeps a second run from inserting the row again. TiDB does not check it for
-    /// duplicates, and fails on `INSERT ... SELECT` with it, so a condition selects the statement.
-    pub fn insert_if_absent(&self) -> String {
-        let Some(row_id) = self.keyless_row_id() else {
-            return self.insert();
-        };
-        let insert = self.insert_with(Some(row_id));
-        let insert = portable_literal(&Value::Text(insert.as_bytes().into()));
-        format!(
-            "SET @statement = IF(EXISTS (SELECT 1 FROM {} WHERE _tidb_rowid = {row_id}), 'DO 0', {insert}); \
-             PREPARE conditional FROM @statement; EXECUTE conditional",
-            self.source()
-        )
-    }
-
-    pub fn insert(&self) -> String {
-        self.insert_with(None)
-    }
-
-    fn insert_with(&self, row_id: Option<i64>) -> String {
-        let columns = self.assignable();
-        let (names, values): (Vec<_>, Vec<_>) = columns
-            .map(|(column, value)| (name_of(column), literal(value)))
-            .chain(row_id.map(|id| ("_tidb_rowid".to_owned(), id.to_string())))
-            .unzip();
-        format!(
-            "INSERT IGNORE INTO {} ({}) VALUES ({})",
-            self.table(),
-            names.join(", "),
-            values.join(", ")
-        )
-    }
-
-    fn assignable(&self) -> impl Iterator<Item = (&Column, &Value<'a>)> {
-        let columns = self.target.definition.decoder.columns().iter();
-        let all = columns.zip(&self.values);
-        all.filter(|(column, _)| !column.is_generated())
-    }
-
-    fn keyless_row_id(&self) -> Option<i64> {
-        self.row_id.filter(|_| !self.target.unique.has_identity())
-    }
-
-    fn table(&self) -> String {
-        let table = &self.target.definition.table;
-        qualified(table.database.name.as_str(), table.info.name.as_str())
-    }
-
+/// What the rows of one statement have in common.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Shape {
+    verb: Verb,
+    /// The value of `time_zone` that the statement needs.
+    pub zone: String,
+    table: String,
     /// The table, with the partition if nothing else identifies the row: a `_tidb_rowid` is unique only there.
-    fn source(&self) -> String {
-        let id = self.keyless_row_id().and(split_row_key(self.key));
-        let partitions = self.target.definition.table.info.partitions();
-        match id.and_then(|(id, _)| partitions.iter().find(|it| it.id == id)) {
-            Some(partition) => {
-                let name = identifier(partition.name.as_str());
-                format!("{} PARTITION ({name})", self.table())
+    source: String,
+    /// The partition, if the table has one and no clustered key.
+    partition: Option<i64>,
+    key_columns: Vec<String>,
+    /// Those that get values.
+    columns: Vec<String>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Verb {
+    Delete,
+    Update,
+    Insert,
+    /// Only the old `_tidb_rowid` keeps a second run from inserting a row without a key again, and TiDB does not check it for duplicates.
+    InsertIfAbsent,
+}
+
+/// The literals and conditions of one row.
+pub(super) struct Row {
+    row_id: Option<i64>,
+    key: Vec<String>,
+    /// What the row must have, besides its key.
+    guard: Vec<String>,
+    values: Vec<String>,
+}
+
+impl Statement {
+    fn new(verb: Verb, target: &Target, key: &[u8], row: &Values<'_>) -> Result<Self, Failure> {
+        let (table, decoder) = (&target.definition.table, &target.definition.decoder);
+        let row_id = target.definition.row_id(key)?;
+        let physical_id = row_id.and(split_row_key(key)).map(|(id, _)| id);
+        let mut partitions = table.info.partitions().iter();
+        let partition = partitions.find(|it| Some(it.id) == physical_id);
+        let name = qualified(table.database.name.as_str(), table.info.name.as_str());
+        let source = match partition.filter(|_| !target.unique.has_identity()) {
+            Some(it) => format!("{name} PARTITION ({})", identifier(it.name.as_str())),
+            None => name.clone(),
+        };
+
+        let handle = if row_id.is_some() {
+            &[]
+        } else {
+            decoder.primary_key()
+        };
+        let names = handle.iter().map(|at| name_of(&decoder.columns()[*at]));
+        let literals = handle
+            .iter()
+            .map(|at| key_literal(target, *at, &row[*at]));
+        Ok(Statement {
+            shape: Shape {
+                verb,
+                zone: target.timestamps.session_zone(),
+                table: name,
+                source,
+                partition: partition.map(|it| it.id),
+                key_columns: names.chain(row_id.map(|_| ROW_ID.to_owned())).collect(),
+                columns: Vec::new(),
+            },
+            row: Row {
+                row_id,
+                key: literals.chain(row_id.map(|id| id.to_string())).collect(),
+                guard: Vec::new(),
+                values: Vec::new(),
+            },
+            is_solitary: verb != Verb::Insert && handle.iter().any(|at| !is_listable(&row[*at])),
+        })
+    }
+
+    pub fn delete(target: &Target, key: &[u8], present: &Values<'_>) -> Result<Self, Failure> {
+        let mut statement = Statement::new(Verb::Delete, target, key, present)?;
+        statement.require(target, present, |_| true);
+        Ok(statement)
+    }
+
+    /// If `is_partial`, only the restored columns must have their present values.
+    pub fn update(
+        target: &Target,
+        key: &[u8],
+        [present, restored]: [&Values<'_>; 2],
+        is_partial: bool,
+    ) -> Result<Self, Failure> {
+        let columns = target.definition.decoder.columns();
+        let differs = |at: usize| present[at] != restored[at] && !columns[at].is_generated();
+        let is_own = |at: usize| differs(at) && !columns[at].is_on_update_now();
+        let is_partial = is_partial && (0..columns.len()).any(is_own);
+        // Otherwise only a generated column differs.
+        let has_differences = (0..columns.len()).any(differs);
+
+        let mut statement = Statement::new(Verb::Update, target, key, present)?;
+        statement.require(target, present, |at| {
+            !is_partial || is_own(at) || target.unique.identifies(at)
+        });
+        for (at, column) in columns.iter().enumerate() {
+            // TiDB sets a column that is `ON UPDATE CURRENT_TIMESTAMP` unless it is assigned.
+            let is_assigned = differs(at) || column.is_on_update_now() || !has_differences;
+            if column.is_generated() || !is_assigned {
+                continue;
             }
-            None => self.table(),
+            let (name, mut value) = (name_of(column), stored_literal(target, at, &restored[at]));
+            if is_partial && column.is_on_update_now() {
+                let is_unchanged = has_value(target, at, &present[at]);
+                value = if differs(at) {
+                    format!("IF({is_unchanged}, {value}, {name})")
+                } else {
+                    name.clone()
+                };
+            }
+            statement.is_solitary |= is_raw_text(&restored[at]);
+            statement.shape.columns.push(name);
+            statement.row.values.push(value);
+        }
+        Ok(statement)
+    }
+
+    /// For a transaction that is rolled back unless it has deleted the other version of the row.
+    pub fn insert(target: &Target, key: &[u8], row: &Values<'_>) -> Result<Self, Failure> {
+        let mut statement = Statement::new(Verb::Insert, target, key, row)?;
+        let columns = target.definition.decoder.columns().iter().enumerate();
+        for (at, column) in columns.filter(|(_, column)| !column.is_generated()) {
+            statement.shape.columns.push(name_of(column));
+            let value = stored_literal(target, at, &row[at]);
+            statement.row.values.push(value);
+        }
+        if let Some(id) = statement
+            .row
+            .row_id
+            .filter(|_| !target.unique.has_identity())
+        {
+            statement.shape.columns.push(ROW_ID.to_owned());
+            statement.row.values.push(id.to_string());
+        }
+        Ok(statement)
+    }
+
+    pub fn insert_if_absent(
+        target: &Target,
+        key: &[u8],
+        row: &Values<'_>,
+    ) -> Result<Self, Failure> {
+        let mut statement = Statement::insert(target, key, row)?;
+        if statement.row.row_id.is_some() && !target.unique.has_identity() {
+            statement.shape.verb = Verb::InsertIfAbsent;
+        }
+        Ok(statement)
+    }
+
+    fn require(&mut self, target: &Target, row: &Values<'_>, is_required: impl Fn(usize) -> bool) {
+        let decoder = &target.definition.decoder;
+        for (at, column) in decoder.columns().iter().enumerate() {
+            let is_handle = self.row.row_id.is_none() && decoder.primary_key().contains(&at);
+            // The comparison of the key follows the collation.
+            let is_checked = if is_handle {
+                matches!(row[at], Value::Text(_) | Value::Set(..))
+            } else {
+                !column.is_generated()
+            };
+            if is_checked && is_required(at) {
+                self.row.guard.push(has_value(target, at, &row[at]));
+            }
+        }
+    }
+}
+
+impl Row {
+    /// Roughly the length of its SQL.
+    pub fn bytes(&self) -> usize {
+        let parts = self.key.iter().chain(&self.guard).chain(&self.values);
+        parts.map(String::len).sum()
+    }
+}
+
+impl Shape {
+    /// The SQL for at least one row. Its last statement changes each of them or not, and nothing else.
+    pub fn sql(&self, rows: &[Row]) -> String {
+        let source = &self.source;
+        match self.verb {
+            Verb::Delete => format!("DELETE FROM {source} WHERE {}", self.condition(rows)),
+            Verb::Update => {
+                let assign = |(at, name): (usize, &String)| {
+                    format!(
+                        "{name} = {}",
+                        self.by_row(rows, |row| row.values[at].clone())
+                    )
+                };
+                let assignments: Vec<_> = self.columns.iter().enumerate().map(assign).collect();
+                let (assignments, condition) = (assignments.join(", "), self.condition(rows));
+                format!("UPDATE IGNORE {source} SET {assignments} WHERE {condition}")
+            }
+            Verb::Insert => self.insert(rows, if rows.len() == 1 { " " } else { "\n  " }),
+            // TiDB fails on `INSERT ... SELECT` with `_tidb_rowid`, so a condition selects the statement.
+            Verb::InsertIfAbsent => format!(
+                "SET @statement = IF(EXISTS (SELECT 1 FROM {source} WHERE {}), 'DO 0', {}); \
+                 PREPARE conditional FROM @statement; EXECUTE conditional",
+                self.locate(rows),
+                portable_literal(&Value::Text(self.insert(rows, " ").as_bytes().into()))
+            ),
         }
     }
 
-    /// Finds the row by its stored key, and requires all its values.
-    fn guard(&self) -> String {
-        let decoder = &self.target.definition.decoder;
-        let mut terms = Vec::from_iter(self.row_id.map(|id| format!("_tidb_rowid = {id}")));
-        for (position, (column, value)) in decoder.columns().iter().zip(&self.values).enumerate() {
-            let is_handle = self.row_id.is_none() && decoder.primary_key().contains(&position);
-            let needs_cast = matches!(
-                value,
-                Value::Text(_) | Value::Enum(..) | Value::Set(..) | Value::Bit(..)
-            );
-            // No index serves a cast.
-            if is_handle && needs_cast {
-                terms.push(format!("{} = {}", name_of(column), literal(value)));
+    fn insert(&self, rows: &[Row], separator: &str) -> String {
+        let tuple = |row: &Row| format!("{separator}({})", row.values.join(", "));
+        let tuples: Vec<_> = rows.iter().map(tuple).collect();
+        let (table, columns) = (&self.table, self.columns.join(", "));
+        format!(
+            "INSERT IGNORE INTO {table} ({columns}) VALUES{}",
+            tuples.join(",")
+        )
+    }
+
+    fn condition(&self, rows: &[Row]) -> String {
+        let guard = |row: &Row| match &row.guard[..] {
+            [] => "TRUE".to_owned(),
+            terms => terms.join(" AND "),
+        };
+        format!("{} AND {}", self.locate(rows), self.by_row(rows, guard))
+    }
+
+    /// Selects exactly these rows, without a scan.
+    fn locate(&self, rows: &[Row]) -> String {
+        let tuple = |parts: &[String]| match parts {
+            [only] => only.clone(),
+            _ => format!("({})", parts.join(", ")),
+        };
+        let keys: Vec<_> = rows.iter().map(|row| tuple(&row.key)).collect();
+        let keys = keys.join(", ");
+        match rows {
+            _ if self.partition.is_some() => {
+                let range = |id: i64| format!("{ROW_ID} BETWEEN {id} AND {}", id.saturating_add(1));
+                let ranges: Vec<_> = rows
+                    .iter()
+                    .filter_map(|row| row.row_id)
+                    .map(range)
+                    .collect();
+                format!("({}) AND {ROW_ID} + 0 IN ({keys})", ranges.join(" OR "))
             }
-            if is_handle || !column.is_generated() {
-                terms.push(has_value(column, value));
-            }
+            [row] => self.identify(row),
+            _ => format!("{} IN ({keys})", tuple(&self.key_columns)),
         }
+    }
+
+    fn identify(&self, row: &Row) -> String {
+        let terms = self.key_columns.iter().zip(&row.key);
+        let terms: Vec<_> = terms
+            .map(|(name, value)| format!("{name} = {value}"))
+            .collect();
         terms.join(" AND ")
+    }
+
+    /// An expression that has a value of its own for each row.
+    fn by_row(&self, rows: &[Row], expression: impl Fn(&Row) -> String) -> String {
+        let mut expressions: Vec<_> = rows.iter().map(expression).collect();
+        if expressions.iter().all(|it| *it == expressions[0]) {
+            return expressions.swap_remove(0);
+        }
+        let case =
+            |(row, it): (&Row, &String)| format!("\n  WHEN {} THEN {it}", self.identify(row));
+        let cases: String = rows.iter().zip(&expressions).map(case).collect();
+        format!("CASE{cases}\nEND")
     }
 }
 
@@ -150,7 +295,37 @@ fn name_of(column: &Column) -> String {
     identifier(column.name.as_str())
 }
 
-/// A literal from which TiDB stores exactly this value.
+/// Returns whether it is text that is written in hexadecimal, which would make the other strings of an expression binary.
+fn is_raw_text(value: &Value<'_>) -> bool {
+    matches!(value, Value::Text(bytes) if str::from_utf8(bytes).is_err())
+}
+
+/// Returns whether `IN` compares the value exactly as `=` does.
+fn is_listable(value: &Value<'_>) -> bool {
+    match value {
+        Value::Int(_) | Value::Uint(_) | Value::Binary(_) | Value::DateTime(_) => true,
+        Value::Text(_) => !is_raw_text(value),
+        _ => false,
+    }
+}
+
+/// A literal from which TiDB stores exactly this value in the column at a position.
+fn stored_literal(target: &Target, at: usize, value: &Value<'_>) -> String {
+    let is_timestamp = target.definition.decoder.columns()[at].is_timestamp();
+    let converted = is_timestamp.then(|| target.timestamps.convert(value));
+    literal(converted.flatten().as_ref().unwrap_or(value))
+}
+
+/// Converted text has a collation of its own, which conflicts with that of the column or keeps its index from being used.
+fn key_literal(target: &Target, at: usize, value: &Value<'_>) -> String {
+    let literal = stored_literal(target, at, value);
+    let collation = &target.definition.decoder.columns()[at].field_type.collate;
+    if literal.starts_with("CONVERT(") && collation.starts_with("utf8mb4_") {
+        return format!("{literal} COLLATE {}", identifier(collation));
+    }
+    literal
+}
+
 fn literal(value: &Value<'_>) -> String {
     match value {
         // TiDB reads a DOUBLE. The shortest text of a FLOAT is another DOUBLE, which may even be out of range.
@@ -162,22 +337,28 @@ fn literal(value: &Value<'_>) -> String {
     }
 }
 
+fn has_value(target: &Target, at: usize, value: &Value<'_>) -> String {
+    let column = &target.definition.decoder.columns()[at];
+    equals(column, value, &stored_literal(target, at, value))
+}
+
 /// A condition that no other value fulfills, whatever the collation.
-fn has_value(column: &Column, value: &Value<'_>) -> String {
-    let (name, literal) = (name_of(column), literal(value));
+fn equals(column: &Column, value: &Value<'_>, literal: &str) -> String {
+    let name = name_of(column);
     match value {
+        Value::Null => format!("{name} IS NULL"),
         // A cast of GBK yields GBK, although UTF-8 is stored.
         Value::Text(_) | Value::Set(..) if column.field_type.charset.starts_with("gb") => {
-            format!("CAST(CONVERT({name} USING utf8mb4) AS BINARY) <=> {literal}")
+            format!("CAST(CONVERT({name} USING utf8mb4) AS BINARY) = {literal}")
         }
         // A SET with many members has no exact number.
-        Value::Text(_) | Value::Set(..) => format!("CAST({name} AS BINARY) <=> {literal}"),
-        Value::Enum(..) | Value::Bit(..) => format!("CAST({name} AS UNSIGNED) <=> {literal}"),
+        Value::Text(_) | Value::Set(..) => format!("CAST({name} AS BINARY) = {literal}"),
+        Value::Enum(..) | Value::Bit(..) => format!("CAST({name} AS UNSIGNED) = {literal}"),
         // As JSON, a date differs from its text. TiKV formats JSON otherwise than TiDB, and does not evaluate this function.
-        Value::Json(_) => format!(
-            "CAST(JSON_PRETTY({name}) AS BINARY) <=> CAST(JSON_PRETTY({literal}) AS BINARY)"
-        ),
-        _ => format!("{name} <=> {literal}"),
+        Value::Json(_) => {
+            format!("CAST(JSON_PRETTY({name}) AS BINARY) = CAST(JSON_PRETTY({literal}) AS BINARY)")
+        }
+        _ => format!("{name} = {literal}"),
     }
 }
 
@@ -195,26 +376,23 @@ mod tests {
                 ..Column::default()
             };
             column.field_type.charset = charset.into();
-            has_value(&column, &value)
+            equals(&column, &value, &literal(&value))
         };
         let text = |text: &'static str| Value::Text(text.as_bytes().into());
-        assert_eq!(guard("", Value::Null), "`a``b` <=> NULL");
-        assert_eq!(guard("", Value::Double(1.0)), "`a``b` <=> 1e0");
+        assert_eq!(guard("", Value::Null), "`a``b` IS NULL");
+        assert_eq!(guard("", Value::Double(1.0)), "`a``b` = 1e0");
         assert_eq!(
             guard("", Value::Float(0.1)),
-            "`a``b` <=> 1.0000000149011612e-1"
+            "`a``b` = 1.0000000149011612e-1"
         );
-        assert_eq!(
-            guard("", Value::Bit(5, 1)),
-            "CAST(`a``b` AS UNSIGNED) <=> 5"
-        );
+        assert_eq!(guard("", Value::Bit(5, 1)), "CAST(`a``b` AS UNSIGNED) = 5");
         assert_eq!(
             guard("utf8mb4", text("it's ")),
-            "CAST(`a``b` AS BINARY) <=> 'it''s '"
+            "CAST(`a``b` AS BINARY) = 'it''s '"
         );
         assert_eq!(
             guard("gbk", text("中")),
-            "CAST(CONVERT(`a``b` USING utf8mb4) AS BINARY) <=> '中'"
+            "CAST(CONVERT(`a``b` USING utf8mb4) AS BINARY) = '中'"
         );
         assert!(!guard("utf8mb4", text("\\';\n")).contains(['\\', '\n', ';']));
     }

@@ -1,10 +1,15 @@
 //! From the versions of rows to the file. What TiDB makes of such files is tested in `tests/interop/tidb/against_undo.py`.
 
 use std::fs;
+use std::os::unix::fs::MetadataExt;
 use std::sync::Arc;
 
 use pitr_rows::catalog;
+use pitr_rows::keys::{int_handle, row_key};
+use pitr_rows::value::Value;
 
+use super::statements::Statement;
+use super::target::Target;
 use super::*;
 use crate::TableVersion;
 use crate::changes::fixture::{Key, Log, table};
@@ -13,49 +18,73 @@ const ACCIDENT: Selection = Selection::Period([Ts::new(10), Ts::new(29)]);
 
 #[derive(Debug)]
 struct Undone {
-    /// The lines that change rows, without backticks and the database.
+    /// The statements that change rows, each on one line, without backticks and the database.
     statements: Vec<String>,
     /// The first shown column, and the time.
     conflicts: Vec<(String, u64)>,
-    warnings: Vec<String>,
+    written: Written,
     text: String,
+    conflicts_text: Option<String>,
 }
 
 impl Undone {
     /// Each statement up to its guard.
     fn actions(&self) -> Vec<&str> {
         let statements = self.statements.iter();
-        let actions = statements.map(|it| it.split(" AND u ").next().unwrap());
+        let actions = statements.map(|it| it.split(" AND ").next().unwrap());
         actions.collect()
     }
 }
 
 fn undo(log: &Log, key: Key, selection: Selection) -> Result<Undone, Failure> {
+    undo_part(log, key, selection, Scope::Rows)
+}
+
+fn undo_part(log: &Log, key: Key, selection: Selection, scope: Scope) -> Result<Undone, Failure> {
     let dir = tempfile::tempdir().unwrap();
-    let path = dir.path().join("undo.sql");
-    let mut journal = Journal::new(&[table(key)], selection, Spill::create(dir.path())?)?;
-    log.replay(selection.period(), &mut journal)?;
-    journal.finish()?;
-    let mut script = Script::create(&path, false)?;
-    script.begin([Ts::compose(7_005, 0); 3], &journal.edited_tables()?, true)?;
-    let (counts, warnings) = order::write(&journal, &mut script)?;
-    script.publish(&counts)?;
+    let request = Request {
+        names: Vec::new(),
+        selection,
+        scope,
+        zone: None,
+        to: dir.path().join("undo.sql"),
+    };
+    let mut journal = Journal::new(&[table(key)], &request, Spill::create(dir.path())?)?;
+    log.replay(request.selection.period(), &mut journal)?;
+    request.selection.require_found(&journal.transactions)?;
+    let (script, file) = (
+        Script::create(&request.to, false)?,
+        conflicts::create(&request.to, false)?,
+    );
+    let written = write_files(&mut journal, script, file, [Ts::compose(7_005, 0); 3], true)?;
 
     let mut conflicts = Vec::new();
-    order::report_conflicts(&journal, |it| {
+    conflicts::report(&journal, |it| {
         conflicts.push((it.row[0].1.clone().unwrap(), it.changed.get()));
         Ok(())
     })?;
-    assert_eq!(counts.conflicts, conflicts.len() as u64);
-    let text = fs::read_to_string(path).unwrap();
-    let lines = text.lines().filter(|line| line.contains("`shop`."));
-    let short = |line: &str| line.replace("`shop`.", "").replace('`', "");
+    assert_eq!(written.counts.conflicts, conflicts.len() as u64);
+    let text = fs::read_to_string(&request.to).unwrap();
+    let statements = text.split(";\n").filter(|it| it.contains("`shop`."));
+    let short = |statement: &str| {
+        let words: Vec<_> = statement.split_whitespace().collect();
+        words.join(" ").replace("`shop`.", "").replace('`', "")
+    };
     Ok(Undone {
-        statements: lines.map(short).collect(),
+        statements: statements.map(short).collect(),
         conflicts,
-        warnings,
+        written,
         text,
+        conflicts_text: fs::read_to_string(conflicts_path(&request.to)).ok(),
     })
+}
+
+fn transactions(commits: &[u64]) -> Selection {
+    let commit = |at: &u64| Commit {
+        committed: Ts::new(*at),
+        started: None,
+    };
+    Selection::Transactions(commits.iter().map(commit).collect())
 }
 
 /// The rows 1 to 4, whose `u` is ten times their id.
@@ -75,7 +104,9 @@ fn conflicts(expected: &[(u8, u64)]) -> Vec<(String, u64)> {
 #[test]
 fn the_net_change_of_each_row_is_undone_with_a_guard() {
     let mut log = filled();
-    log.delete(20, 1).put(20, 5, [5, 50, 0]);
+    log.delete(20, 1)
+        .put(20, 5, [5, 50, 7])
+        .put(20, 7, [7, 70, 8]);
     log.put(20, 2, [2, 20, 1]).put(29, 2, [2, 20, 2]);
     log.put(20, 3, [3, 30, 1]).put(21, 3, [3, 30, 0]);
     log.put(20, 6, [6, 60, 0]).delete(21, 6);
@@ -84,27 +115,33 @@ fn the_net_change_of_each_row_is_undone_with_a_guard() {
     assert_eq!(
         undone.statements,
         [
-            "DELETE FROM t WHERE id <=> 5 AND u <=> 50 AND n <=> 0;",
-            "UPDATE IGNORE t SET n = 0 WHERE id <=> 2 AND u <=> 20 AND n <=> 2;",
-            "INSERT IGNORE INTO t (id, u, n) VALUES (1, 10, 0);",
+            "DELETE FROM t WHERE id IN (5, 7) AND CASE WHEN id = 5 THEN u = 50 AND n = 7 WHEN id = 7 THEN u = 70 AND n = 8 END",
+            "UPDATE IGNORE t SET n = 0 WHERE id = 2 AND u = 20 AND n = 2",
+            "INSERT IGNORE INTO t (id, u, n) VALUES (1, 10, 0)",
         ]
     );
-    assert!(undone.conflicts.is_empty() && undone.warnings.is_empty());
-    assert!(undone.text.ends_with(", 3 - @restored AS skipped;\n"));
+    assert!(undone.conflicts_text.is_none() && undone.conflicts.is_empty());
+    assert!(undone.text.ends_with(", 4 - @restored AS skipped;\n"));
 }
 
 #[test]
-fn a_row_that_changed_again_is_a_conflict_even_if_it_was_changed_back() {
+fn only_the_present_values_decide_about_a_conflict_unless_the_row_was_deleted_again() {
     let mut log = filled();
-    log.put(20, 1, [1, 10, 1]).put(30, 1, [1, 10, 2]);
-    log.put(40, 1, [1, 10, 1]);
+    log.put(20, 1, [1, 10, 1])
+        .put(30, 1, [1, 10, 2])
+        .put(40, 1, [1, 10, 1]);
     log.delete(20, 2).put(50, 2, [2, 21, 0]).delete(60, 2);
-    log.put(20, 5, [5, 50, 0]).put(70, 5, [5, 50, 1]);
-    log.put(80, 3, [3, 30, 1]).delete(20, 4);
+    log.put(20, 3, [3, 30, 1]).put(70, 3, [3, 30, 2]);
+    log.put(20, 4, [4, 40, 1]).put(80, 4, [4, 40, 0]);
     let undone = undo(&log, Key::Clustered, ACCIDENT).unwrap();
-    assert_eq!(undone.conflicts, conflicts(&[(1, 30), (2, 50), (5, 70)]));
-    assert_eq!(undone.statements.len(), 1);
-    assert!(undone.warnings[0].contains("old version beside it"));
+    assert_eq!(undone.actions(), ["UPDATE IGNORE t SET n = 0 WHERE id = 1"]);
+    assert_eq!(undone.conflicts, conflicts(&[(2, 50), (3, 70)]));
+    assert_eq!(undone.written.counts.already_restored, 1);
+    assert!(undone.text.ends_with(", 3 - @restored AS skipped;\n"));
+    let versions = r#""old":{"id":"3","u":"30","n":"0"},"wrong":{"id":"3","u":"30","n":"1"},"present":{"id":"3","u":"30","n":"2"}}"#;
+    let lines = undone.conflicts_text.unwrap();
+    assert_eq!(lines.lines().count(), 2);
+    assert!(lines.trim_end().ends_with(versions), "{lines}");
 }
 
 #[test]
@@ -117,7 +154,7 @@ fn a_unique_value_that_a_later_row_has_is_a_conflict_of_all_rows_that_wait() {
     assert_eq!(undone.conflicts, conflicts(&[(1, 30), (2, 30)]));
     assert_eq!(
         undone.statements,
-        ["INSERT IGNORE INTO t (id, u, n) VALUES (3, 30, 0);"]
+        ["INSERT IGNORE INTO t (id, u, n) VALUES (3, 30, 0)"]
     );
 }
 
@@ -128,7 +165,7 @@ fn shifted_unique_values_are_released_before_they_are_restored() {
         log.put(20, id, [id, id * 10 - 10, 0]);
     }
     let undone = undo(&log, Key::Clustered, ACCIDENT).unwrap();
-    let expected = [3, 2, 1].map(|id| format!("UPDATE IGNORE t SET u = {id}0 WHERE id <=> {id}"));
+    let expected = [3, 2, 1].map(|id| format!("UPDATE IGNORE t SET u = {id}0 WHERE id = {id}"));
     assert_eq!(undone.actions(), expected);
 }
 
@@ -139,13 +176,154 @@ fn exchanged_unique_values_are_restored_together_or_not_at_all() {
     log.put(20, 3, [3, 10, 0]);
     let undone = undo(&log, Key::Clustered, ACCIDENT).unwrap();
     let verbs: Vec<_> = undone.statements.iter().map(|it| &it[..6]).collect();
-    assert_eq!(verbs, [["DELETE"; 3], ["INSERT"; 3]].concat());
-    assert!(undone.text.contains("IF(@steps = 6, 'COMMIT', 'ROLLBACK')"));
+    assert_eq!(verbs, ["DELETE", "INSERT"]);
+    assert!(
+        undone
+            .text
+            .contains("IF(@rows = 6 AND @altered = 0, 'COMMIT', 'ROLLBACK')")
+    );
 
     log.put(30, 2, [2, 30, 1]);
     let undone = undo(&log, Key::Clustered, ACCIDENT).unwrap();
     assert_eq!(undone.conflicts, conflicts(&[(1, 30), (2, 30), (3, 30)]));
     assert!(undone.statements.is_empty());
+}
+
+/// Adds 100 to each key, and changes the other columns as `change` does.
+fn moved(change: fn(u8) -> [u8; 2]) -> Log {
+    let mut log = filled();
+    for id in 1..=4 {
+        let [u, n] = change(id);
+        log.delete(20, id).put(20, id + 100, [id + 100, u, n]);
+    }
+    log
+}
+
+#[test]
+fn a_moved_row_is_restored_entirely_or_stays_whatever_else_the_statement_changed() {
+    let changes: [fn(u8) -> [u8; 2]; 3] = [|id| [id * 10, 0], |id| [id * 10, 1], |id| [id, 1]];
+    for change in changes {
+        let mut log = moved(change);
+        log.put(30, 2, [2, 99, 5]).delete(40, 103);
+        let undone = undo(&log, Key::Clustered, ACCIDENT).unwrap();
+        assert_eq!(
+            undone.conflicts,
+            conflicts(&[(2, 30), (3, 40), (102, 30), (103, 40)])
+        );
+        let keys = undone.actions().join(" ");
+        assert!(keys.contains("id = 101") && keys.contains("id = 104") && !keys.contains("102"));
+        assert_eq!(
+            undone
+                .text
+                .matches("IF(@rows = 2 AND @altered = 0, 'COMMIT'")
+                .count(),
+            2
+        );
+    }
+}
+
+#[test]
+fn a_chain_and_a_cycle_of_moved_rows_stay_together() {
+    let (mut chain, mut cycle) = (Log::default(), Log::default());
+    for id in 1..=3 {
+        chain
+            .put(5, id, [id, id, id])
+            .put(20, id + 1, [id + 1, id, id]);
+        cycle
+            .put(5, id, [id, id, id])
+            .put(20, id % 3 + 1, [id % 3 + 1, id, id]);
+    }
+    chain.delete(20, 1);
+    for (mut log, keys) in [(chain, 4), (cycle, 3)] {
+        let undone = undo(&log, Key::ClusteredOnly, ACCIDENT).unwrap();
+        assert!(undone.text.contains("IF(@rows = 6 AND"), "{}", undone.text);
+        log.put(30, 2, [2, 1, 9]);
+        let undone = undo(&log, Key::ClusteredOnly, ACCIDENT).unwrap();
+        assert_eq!((undone.conflicts.len(), undone.statements.len()), (keys, 0));
+    }
+}
+
+#[test]
+fn updates_that_only_look_like_moves_are_independent() {
+    let changes: [fn(u8) -> [u8; 2]; 2] = [|id| [id, id + 1], |id| [id % 2, 1 - id % 2]];
+    for change in changes {
+        let mut log = Log::default();
+        for id in 1..=4 {
+            let [old, wrong] = change(id);
+            log.put(5, id, [id, 0, old]).put(20, id, [id, 0, wrong]);
+        }
+        log.put(30, 2, [2, 9, 9]);
+        let undone = undo(&log, Key::ClusteredOnly, ACCIDENT).unwrap();
+        assert_eq!(undone.conflicts, conflicts(&[(2, 30)]));
+    }
+}
+
+#[test]
+fn by_column_a_later_change_of_another_column_remains_also_in_a_moved_row() {
+    let mut log = filled();
+    log.put(20, 1, [1, 10, 7]).put(30, 1, [1, 11, 7]);
+    log.put(20, 2, [2, 20, 7]).put(30, 2, [2, 20, 8]);
+    log.put(20, 3, [3, 30, 7])
+        .delete(30, 3)
+        .put(40, 3, [3, 33, 7]);
+    log.put(20, 4, [4, 40, 7]);
+    let undone = undo_part(&log, Key::Clustered, ACCIDENT, Scope::Columns).unwrap();
+    assert_eq!(
+        undone.statements,
+        ["UPDATE IGNORE t SET n = 0 WHERE id IN (1, 4) AND n = 7"]
+    );
+    assert_eq!(undone.conflicts, conflicts(&[(2, 30), (3, 30)]));
+
+    let mut log = moved(|id| [id * 10, 0]);
+    log.put(30, 102, [102, 20, 5]);
+    let undone = undo_part(&log, Key::Clustered, ACCIDENT, Scope::Columns).unwrap();
+    assert_eq!(undone.conflicts, []);
+    assert!(
+        undone
+            .statements
+            .contains(&"INSERT IGNORE INTO t (id, u, n) VALUES (2, 20, 5)".to_owned())
+    );
+}
+
+#[test]
+fn only_deletions_brings_rows_back_as_they_were_deleted_but_no_moved_one() {
+    let mut log = filled();
+    log.put(15, 1, [1, 10, 5]).delete(20, 1);
+    log.put(20, 2, [2, 20, 1]).put(21, 5, [5, 50, 0]);
+    log.delete(22, 3).put(22, 103, [103, 30, 0]);
+    let undone = undo_part(&log, Key::Clustered, ACCIDENT, Scope::Deletions).unwrap();
+    assert_eq!(
+        undone.statements,
+        ["INSERT IGNORE INTO t (id, u, n) VALUES (1, 10, 5)"]
+    );
+    assert!(undone.written.warnings[0].contains("leaves out 1 deleted row"));
+}
+
+#[test]
+fn several_transactions_are_undone_without_those_between_them() {
+    let mut log = filled();
+    log.put(20, 1, [1, 10, 1]).put(22, 1, [1, 10, 2]);
+    log.put(21, 2, [2, 20, 5]);
+    log.put(20, 3, [3, 30, 1])
+        .put(21, 3, [3, 31, 1])
+        .put(22, 3, [3, 31, 2]);
+    let undone = undo(&log, Key::Clustered, transactions(&[22, 20])).unwrap();
+    assert_eq!(undone.actions(), ["UPDATE IGNORE t SET n = 0 WHERE id = 1"]);
+    assert_eq!(undone.conflicts.len(), 1);
+
+    let undone = undo_part(
+        &log,
+        Key::Clustered,
+        transactions(&[20, 22]),
+        Scope::Columns,
+    )
+    .unwrap();
+    assert_eq!(
+        undone.statements,
+        ["UPDATE IGNORE t SET n = 0 WHERE id IN (1, 3) AND n = 2"]
+    );
+    let failure = undo(&log, Key::Clustered, transactions(&[20, 23])).unwrap_err();
+    assert!(failure.what.contains("committed at 23"), "{failure}");
 }
 
 #[test]
@@ -154,11 +332,13 @@ fn a_primary_key_that_is_not_clustered_identifies_a_row_across_row_ids() {
     log.delete(20, 1).put(30, 11, [1, 11, 0]).delete(40, 11);
     log.delete(20, 2).put(20, 12, [2, 20, 1]);
     log.delete(20, 3).put(20, 13, [3, 30, 0]);
+    log.delete(20, 4).put(30, 14, [4, 40, 0]);
     let undone = undo(&log, Key::Nonclustered, ACCIDENT).unwrap();
     assert_eq!(undone.conflicts, conflicts(&[(1, 40)]));
+    assert_eq!(undone.written.counts.already_restored, 1);
     assert_eq!(
         undone.actions(),
-        ["UPDATE IGNORE t SET n = 0 WHERE _tidb_rowid = 12 AND id <=> 2"]
+        ["UPDATE IGNORE t SET n = 0 WHERE _tidb_rowid = 12"]
     );
 }
 
@@ -171,7 +351,7 @@ fn a_row_without_a_key_is_inserted_under_its_row_id_unless_that_exists() {
         [
             "SET @statement = IF(EXISTS (SELECT 1 FROM t WHERE _tidb_rowid = 2), 'DO 0', \
              'INSERT IGNORE INTO t (id, u, n, _tidb_rowid) VALUES (2, 20, 0, 2)'); \
-             PREPARE conditional FROM @statement; EXECUTE conditional;"
+             PREPARE conditional FROM @statement; EXECUTE conditional"
         ]
     );
 }
@@ -181,13 +361,13 @@ fn two_transactions_with_one_commit_are_told_apart_by_their_starts() {
     let mut log = filled();
     log.delete(20, 1).delete(20, 2).set_start(20, 2, 15);
     let committed = Ts::new(20);
-    let of = |started| Selection::Transaction { committed, started };
+    let of = |started| Selection::Transactions(vec![Commit { committed, started }]);
     let failure = undo(&log, Key::Clustered, of(None)).unwrap_err();
     assert!(failure.action.contains("--transaction 20/15"));
     let undone = undo(&log, Key::Clustered, of(Some(Ts::new(15)))).unwrap();
     assert_eq!(
         undone.statements,
-        ["INSERT IGNORE INTO t (id, u, n) VALUES (2, 20, 0);"]
+        ["INSERT IGNORE INTO t (id, u, n) VALUES (2, 20, 0)"]
     );
 }
 
@@ -195,21 +375,43 @@ fn two_transactions_with_one_commit_are_told_apart_by_their_starts() {
 fn the_file_has_bounded_transactions_and_replaces_only_an_earlier_undo() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("undo.sql");
+    let targets = Target::of_tables(&[table(Key::Clustered)], None).unwrap();
     for _ in 0..2 {
         let mut script = Script::create(&path, false).unwrap();
         script.begin([Ts::new(1); 3], &[], false).unwrap();
-        (0..2_001).for_each(|_| script.add("DO 0").unwrap());
+        for id in 0..2_001 {
+            let (key, row) = (row_key(100, &int_handle(id)), vec![Value::Int(id); 3]);
+            let statement = Statement::delete(&targets[0], &key, &row).unwrap();
+            script.add(statement).unwrap();
+        }
         script.publish(&Counts::default()).unwrap();
     }
     drop(Script::create(&path, false).unwrap());
     assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);
     let text = fs::read_to_string(&path).unwrap();
     let count = |word: &str| text.matches(word).count();
-    assert_eq!(["BEGIN ", "COMMIT;", "NOT VERIFIED"].map(count), [3, 3, 1]);
+    assert_eq!(
+        ["BEGIN ", "COMMIT;", "DELETE", "NOT VERIFIED"].map(count),
+        [3, 3, 21, 1]
+    );
 
     fs::write(&path, "-- a dump").unwrap();
     let failure = Script::create(&path, false).err().unwrap();
     assert_eq!(failure.code, Code::CannotWriteFile);
+}
+
+#[test]
+fn confidential_files_are_private() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("undo.sql");
+    Script::create(&path, true)
+        .unwrap()
+        .publish(&Counts::default())
+        .unwrap();
+    conflicts::create(&path, true).unwrap().publish().unwrap();
+    for file in [conflicts_path(&path), path] {
+        assert_eq!(fs::metadata(file).unwrap().mode() & 0o077, 0);
+    }
 }
 
 #[test]
@@ -223,8 +425,13 @@ fn nothing_is_committed_if_a_table_was_altered_after_the_archive() {
     assert_eq!(count("SET @altered = 1;"), 1);
     assert_eq!(count("create_time <= FROM_UNIXTIME(7.005)"), 1);
     assert_eq!(
-        ["BEGIN ", "EXECUTE rollback_if_altered;"].map(count),
-        [2, 2]
+        [
+            "BEGIN ",
+            "EXECUTE rollback_if_altered;\nCOMMIT",
+            "@altered = 0, 'COMMIT'"
+        ]
+        .map(count),
+        [2, 1, 1]
     );
 }
 
@@ -245,7 +452,8 @@ fn the_file_requires_every_partition_that_the_archive_knows() {
     let text = fs::read_to_string(&path).unwrap();
     let (checks, _) = text.split_once("PREPARE rollback_if_altered").unwrap();
     assert_eq!(checks.matches("information_schema.partitions").count(), 1);
-    let expected = "@altered + 2 - (SELECT COUNT(IF(tidb_partition_id IN (101, 102), 1, NULL))";
+    let expected =
+        "@altered + 2 - (SELECT COUNT(IF(/*!99999 tidb_partition_id IN (101, 102) AND */";
     assert!(checks.contains(expected), "{checks}");
 }
 

@@ -1,15 +1,16 @@
-//! The values that a row has in the unique indexes of its table.
+//! The values that a row has in the unique indexes of its table, or in its foreign keys.
 //!
 //! Equal values here are equal in TiDB. The reverse does not hold for expressions, or for collations beyond spaces and the case of ASCII
-//! letters. A collision that is missed makes TiDB skip the statement, which the count at the end of the file shows.
+//! letters. A collision that is missed makes TiDB skip the row, which the count at the end of the file shows.
 
-use pitr_rows::catalog::{Column, Index};
+use pitr_rows::catalog::{Column, Index, Name};
 use pitr_rows::value::Value;
 
 use crate::changes::Definition;
 use crate::changes::spill::pack;
 
 /// The unique indexes of a table. A clustered primary key is not among them: it is the key of the row.
+#[derive(Default)]
 pub(super) struct UniqueKeys {
     table_id: i64,
     keys: Vec<UniqueKey>,
@@ -53,6 +54,17 @@ impl UniqueKeys {
         }
     }
 
+    /// Adds one side of a foreign key, unless one of its columns is not stored in the row.
+    pub fn add(&mut self, id: i64, names: &[Name], definition: &Definition) {
+        let columns = definition.decoder.columns();
+        let part = |name: &Name| {
+            let position = columns.iter().position(|it| it.name.lower == name.lower)?;
+            Some(Part::of(columns, position, None))
+        };
+        let parts = names.iter().map(part).collect::<Option<_>>();
+        self.keys.extend(parts.map(|parts| UniqueKey { id, parts }));
+    }
+
     pub fn is_empty(&self) -> bool {
         self.keys.is_empty()
     }
@@ -60,6 +72,12 @@ impl UniqueKeys {
     /// Returns whether a unique key without `NULL` identifies the rows, although they are stored by `_tidb_rowid`.
     pub fn has_identity(&self) -> bool {
         self.identity.is_some()
+    }
+
+    /// Returns whether the column at a position is a part of that key.
+    pub fn identifies(&self, position: usize) -> bool {
+        let mut parts = self.identity.iter().flat_map(|at| &self.keys[*at].parts);
+        parts.any(|part| part.position == position)
     }
 
     /// The value of that key.
@@ -79,13 +97,8 @@ impl UniqueKey {
     fn of(index: &Index, columns: &[Column]) -> Option<Self> {
         let parts = index.columns.iter().map(|part| {
             let position = columns.iter().position(|it| it.offset == part.offset)?;
-            let collation = &columns[position].field_type.collate;
-            Some(Part {
-                position,
-                prefix: usize::try_from(part.length).ok().filter(|it| *it > 0),
-                ignores_case: collation.ends_with("_ci"),
-                ignores_padding: !collation.contains("_0900_"),
-            })
+            let prefix = usize::try_from(part.length).ok().filter(|it| *it > 0);
+            Some(Part::of(columns, position, prefix))
         });
         Some(UniqueKey {
             id: index.id,
@@ -105,6 +118,16 @@ impl UniqueKey {
 }
 
 impl Part {
+    fn of(columns: &[Column], position: usize, prefix: Option<usize>) -> Self {
+        let collation = &columns[position].field_type.collate;
+        Part {
+            position,
+            prefix,
+            ignores_case: collation.ends_with("_ci"),
+            ignores_padding: !collation.contains("_0900_"),
+        }
+    }
+
     fn compared(&self, value: &Value<'_>) -> Option<Vec<u8>> {
         let mut bytes = match value {
             // Its text does not have all digits.

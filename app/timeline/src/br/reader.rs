@@ -105,6 +105,7 @@ impl BrArchive {
                 .action("specify a full backup of the logged cluster with `--snapshot URL`"));
         }
         backups.sort_by_key(TableBackup::ts);
+        let backups = Box::pin(without_partial(backups, info.log_min())).await?;
 
         let listing = Listing::read(timeline.archive()).await?;
         timeline.is_read_only = true;
@@ -273,6 +274,25 @@ async fn find(
         Some(refusal) if backups.is_empty() => Err(refusal),
         _ => Ok(backups),
     }
+}
+
+/// Omits the backups of one database that follow a full one which the log continues. They would hide all other databases.
+async fn without_partial(
+    backups: Vec<TableBackup>,
+    log_start: Ts,
+) -> Result<Vec<TableBackup>, Failure> {
+    if backups.len() == 1 {
+        return Ok(backups);
+    }
+    let (mut used, mut has_full) = (Vec::new(), false);
+    for backup in backups {
+        let is_partial = backup.has_one_database().await?;
+        has_full |= !is_partial && backup.ts() >= log_start;
+        if !(is_partial && has_full) {
+            used.push(backup);
+        }
+    }
+    Ok(used)
 }
 
 /// A log in memory that begins and ends at the time of a backup, so that readers need no other way for a backup without one.

@@ -8,7 +8,7 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use pitr_archive::snapshots::FileList;
-use pitr_failure::{Code, Failure};
+use pitr_failure::{Code, Exit, Failure};
 use pitr_format::cipher::{DataKey, IV_LEN};
 use pitr_format::object_name::BACKUP_META;
 use pitr_format::snapshot_meta::SnapshotMeta;
@@ -150,6 +150,24 @@ impl TableBackup {
         Ok(())
     }
 
+    /// Returns whether it has only one database, as `br backup db` and `br backup table` write it. A full backup also has `mysql`.
+    pub(super) async fn has_one_database(&self) -> Result<bool, Failure> {
+        let (mut first, mut has_another) = (None, false);
+        let reading = self.schemas(|schema| {
+            has_another = *first.get_or_insert_with(|| schema.db.clone()) != schema.db;
+            if has_another {
+                // This ends the reading.
+                return Err(Failure::new(Code::Internal, "it has several databases"));
+            }
+            Ok(())
+        });
+        match reading.await {
+            Err(failure) if failure.exit() == Exit::TryAgain && !has_another => Err(failure),
+            // Damage is reported when the backup is used.
+            read => Ok(read.is_ok()),
+        }
+    }
+
     /// The tables and partitions whose rows it has, also if there were none.
     pub async fn physical_ids(&self) -> Result<&BTreeSet<i64>, Failure> {
         self.physical_ids
@@ -182,6 +200,11 @@ impl TableBackup {
             if file.end_version != 0 && file.end_version != self.ts.get() {
                 let what = "the time of the backup differs from that of its files";
                 return Err(self.damaged(&self.meta.path, what));
+            }
+            // Such a file would never be selected, and its rows would seem not to exist.
+            if !file.end_key.is_empty() && file.end_key <= file.start_key {
+                let what = format!("the key range of the file {} is empty", file.name);
+                return Err(self.damaged(&self.meta.path, &what));
             }
             file.table_metas = Vec::new();
             if is_wanted(&file) {

@@ -22,9 +22,7 @@ pub(super) enum Effect {
 /// Returns the effect of a kind of job. Each number was checked in TiDB's source, so a new one is [`Effect::Unknown`].
 pub(super) fn of(kind: JobKind) -> Effect {
     match kind {
-        JobKind::ADD_INDEX | JobKind::ADD_PRIMARY_KEY | JobKind::MODIFY_COLUMN => {
-            Effect::BuildsIndexes
-        }
+        _ if kind.can_build_indexes() => Effect::BuildsIndexes,
         JobKind::MULTI_SCHEMA_CHANGE => Effect::OfParts,
         // The stores rewrite the keys without a transaction.
         JobKind::FLASHBACK_CLUSTER => Effect::Unknown,

@@ -154,7 +154,8 @@ impl Judgement {
     }
 
     fn add_ingested(&mut self, job: &Job, name: &str) {
-        let Some(table) = &job.history.table else {
+        let table = job.history.table.as_ref();
+        let Some(table) = table.filter(|it| it.unreadable.is_none()) else {
             return self.doubt(format!("{name} has ingested files into an unknown table"));
         };
         // Rebuilding too many indexes only takes longer.
@@ -259,7 +260,11 @@ fn parts_of(job: &Job) -> Vec<(JobKind, ReorgKind)> {
     match effect::of(job.kind) {
         Effect::OfParts if !job.sub_jobs().is_empty() => {
             let parts = job.sub_jobs().iter();
-            parts.map(|part| (part.kind, part.reorg_kind)).collect()
+            let method = |part: &SubJob| match part.reorg_kind {
+                ReorgKind::INGEST if !part.kind.can_build_indexes() => ReorgKind::default(),
+                kind => kind,
+            };
+            parts.map(|part| (part.kind, method(part))).collect()
         }
         _ => vec![(job.kind, job.reorg_meta.kind)],
     }

@@ -3,13 +3,17 @@
 //! TiDB refuses to drop the only index that a foreign key can use. So the new index is added first, and no constraint is touched.
 
 use pitr_rows::catalog::{Index, Name, Table};
-use pitr_rows::sql::{SESSION, identifier, qualified};
+use pitr_rows::sql::{SERVER_ZONE, SESSION, identifier, qualified};
 use pitr_rows::{Result, create};
 
 /// The statements that precede those of [`statements`].
 pub(super) fn session() -> impl Iterator<Item = String> {
     let settings = SESSION.lines().map(str::to_owned);
-    settings.chain(["SET SESSION sql_require_primary_key = OFF;".to_owned()])
+    // An expression such as `DATE(paid)` must give the entries that the application's sessions look for.
+    settings.chain([
+        format!("SET SESSION time_zone = {SERVER_ZONE};"),
+        "SET SESSION sql_require_primary_key = OFF;".to_owned(),
+    ])
 }
 
 /// Returns whether an index has entries of its own in TiKV.

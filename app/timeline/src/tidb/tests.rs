@@ -167,6 +167,26 @@ fn a_part_of_a_job_that_does_not_name_its_indexes_makes_all_incomplete() {
 }
 
 #[test]
+fn the_method_of_an_index_build_means_nothing_in_the_other_parts_of_its_job() {
+    let tables = [table(7, "t", &[(1, "old"), (2, "new")])];
+    let mut several = job(61, (110, 120));
+    several["binlog"]["TableInfo"] = tables[0].clone();
+    several["multi_schema_info"] = json!({"sub_jobs": [
+        {"type": 5, "state": 4, "reorg_tp": 2},
+        {"type": 7, "state": 4, "reorg_tp": 2, "raw_args": {"index_args": [{"index_id": 2}]}},
+    ]});
+
+    let report = State::new(&tables, &[several]).report();
+    assert_eq!(report.doubts, [""; 0]);
+    assert_eq!(report.incomplete_indexes, ["`new` of `shop`.`t`"]);
+    let mut zones = report
+        .repair_sql
+        .iter()
+        .filter(|it| it.to_lowercase().contains("time_zone"));
+    assert!(zones.next_back().unwrap().contains("@@GLOBAL.time_zone"));
+}
+
+#[test]
 fn an_index_is_dropped_only_after_its_substitute_exists() {
     let changes = |index| {
         let tables = [table(7, "t", &[(1, "pitr_rebuilt_2"), (2, index)])];

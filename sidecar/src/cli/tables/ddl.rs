@@ -3,6 +3,7 @@
 use std::fmt;
 
 use pitr_failure::Exit;
+use pitr_format::Ts;
 use pitr_foundation::time;
 use pitr_tables::Name;
 use pitr_tables::catalog::DdlJob;
@@ -20,8 +21,8 @@ Examples:
   tikv-pitr tables ddl --since yesterday -s s3://BUCKET/prod
   tikv-pitr tables ddl shop.orders -s s3://BUCKET/prod
 
-Jobs are listed newest first, each with the TSO and the time of its submission. To get back a
-dropped column or partition, pass that TSO to `tables export --at`.";
+Jobs are listed newest first, each with the last TSO and time before it took effect. To get back a
+dropped column, pass that TSO to `tables export --at`.";
 
 /// Arguments of `tables ddl`.
 #[derive(Debug, clap::Args)]
@@ -58,6 +59,8 @@ pub(in crate::cli) struct Line {
     table_id: Option<i64>,
     /// When it was submitted. It had changed nothing at this time.
     started: time::Shown,
+    /// The last point in time before it changed a definition: the `--at` that exports what it has removed.
+    before: time::Shown,
     /// When it finished.
     finished: time::Shown,
     /// The statement.
@@ -82,14 +85,14 @@ pub async fn run(args: Args) -> Outcome {
     for batch in jobs.chunks(STATEMENTS_PER_READ) {
         let statements = catalog.statements(batch).await?;
         for (job, statement) in batch.iter().zip(statements) {
-            out.print(&Line::of(job, statement))?;
+            out.print(&Line::of(job, catalog.last_time_before(job), statement))?;
         }
     }
     Ok(Exit::Ok)
 }
 
 impl Line {
-    fn of(job: &DdlJob, statement: String) -> Self {
+    fn of(job: &DdlJob, before: Ts, statement: String) -> Self {
         let known = |name: &str| (!name.is_empty()).then(|| name.to_owned());
         let (kind, state) = (job.kind.name(), job.state.name());
         Line {
@@ -100,6 +103,7 @@ impl Line {
             table: known(&job.table),
             table_id: job.table_ids.first().copied(),
             started: time::show(job.started),
+            before: time::show(before),
             finished: time::show(job.finished),
             statement,
             has_succeeded: job.state.has_succeeded(),
@@ -109,7 +113,7 @@ impl Line {
 
 impl fmt::Display for Line {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} {}", self.started.tso, self.started.local)?;
+        write!(f, "{} {}", self.before.tso, self.before.local)?;
         if let Some(database) = &self.database {
             write!(f, "  {}", one_line(database))?;
         }

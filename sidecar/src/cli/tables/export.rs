@@ -1,16 +1,16 @@
 //! `tables export`: writes a table or a database, as it was, into a directory as SQL or CSV.
 
 use std::fmt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use indicatif::ProgressBar;
 use pitr_failure::Exit;
 use pitr_foundation::plural::counted;
-use pitr_foundation::time;
+use pitr_foundation::{storage, time};
 use pitr_restore_worker::Progress;
-use pitr_tables::Name;
 use pitr_tables::export::{self, ExportedTable, Request};
+use pitr_tables::{Name, Zone};
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -24,11 +24,12 @@ use crate::cli::{Outcome, output, progress};
 const EXAMPLES: &str = "\
 Examples:
   tikv-pitr tables export shop.orders --to /tmp/orders -s s3://BUCKET/prod
+  tikv-pitr tables export shop.orders --partition p2026 --as shop.old_orders --to /tmp/old -s s3://BUCKET/prod
   tikv-pitr tables export shop --to /tmp/shop --at -1h --format csv -s s3://BUCKET/prod
   tikv-pitr tables export shop.orders --to /tmp/orders -s s3://BUCKET/log --snapshot s3://BUCKET/full
 
-This requires no cluster. The files are named as Dumpling names them, and TIMESTAMP values are in
-UTC. The export is complete once the file `metadata` exists. After an interruption, run the same
+This requires no cluster. The files are named as Dumpling names them, and `load.sh` among them loads
+them. The export is complete once the file `metadata` exists. After an interruption, run the same
 command again.";
 
 /// Arguments of `tables export`.
@@ -45,9 +46,18 @@ pub struct Args {
     /// name of a pin or a long-term state. Default: just before the last DROP or TRUNCATE of this name, and otherwise now.
     #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
     at: Option<String>,
-    /// Format of the data files.
+    /// Format of the data files. `csv` is the dialect of Dumpling and LOAD DATA; other programs need `rfc4180`.
     #[arg(long, value_enum, default_value_t = Format::Sql)]
     format: Format,
+    /// Write the files for another database, or for one table as `DB.TABLE`. Use it if the name is taken, as after TRUNCATE.
+    #[arg(long = "as", value_name = "NAME")]
+    rename: Option<Name>,
+    /// Export only the rows of this partition; can be repeated. Without `--at`, as it was just before it was last dropped or truncated.
+    #[arg(long = "partition", value_name = "NAME")]
+    partitions: Vec<String>,
+    /// Write TIMESTAMP values in this zone, such as `+08:00` or `Asia/Shanghai`. TiDB Lightning needs the zone of its cluster. Default: UTC.
+    #[arg(long, value_name = "ZONE", allow_hyphen_values = true)]
+    time_zone: Option<Zone>,
     #[command(flatten)]
     pub(super) past: PastArgs,
     #[command(flatten)]
@@ -60,6 +70,7 @@ pub struct Args {
 enum Format {
     Sql,
     Csv,
+    Rfc4180,
 }
 
 /// An exported table, or the result. With `--json` there is one document per line.
@@ -100,7 +111,7 @@ pub(in crate::cli) struct Total {
     at: time::Shown,
     /// The value of `--to`.
     to: String,
-    /// `sql` or `csv`.
+    /// The extension of the data files: `sql` or `csv`.
     format: &'static str,
     /// The number of tables, views and sequences.
     tables: usize,
@@ -108,6 +119,8 @@ pub(in crate::cli) struct Total {
     rows: u64,
     /// The size of all data files.
     bytes: u64,
+    /// The command that loads the files; null for `--format rfc4180`.
+    load: Option<String>,
     /// If false, the rows may differ from those of the cluster, and the exit code is 23.
     exact: bool,
 }
@@ -115,7 +128,10 @@ pub(in crate::cli) struct Total {
 /// Runs the verb.
 pub async fn run(args: Args) -> Outcome {
     let catalog = catalog_at(&args.past, &args.present, args.at.as_deref()).await?;
-    let selected = catalog.select(&args.name).await?;
+    let selected = match &args.partitions[..] {
+        [] => catalog.select(&args.name).await?,
+        names => catalog.select_partitions(&args.name, names).await?,
+    };
     if let Some(note) = &selected.note {
         output::say(&format!("note: {}", one_line(note)));
     }
@@ -125,7 +141,11 @@ pub async fn run(args: Args) -> Outcome {
         format: match args.format {
             Format::Sql => export::Format::Sql,
             Format::Csv => export::Format::Csv,
+            Format::Rfc4180 => export::Format::Rfc4180,
         },
+        rename: args.rename,
+        partitions: args.partitions,
+        zone: args.time_zone,
         temp_dir: args.past.options().temp_dir,
     };
     let done = Arc::new(Progress::default());
@@ -144,6 +164,10 @@ pub async fn run(args: Args) -> Outcome {
         tables: exported.tables.len(),
         rows: exported.tables.iter().map(|table| table.rows).sum(),
         bytes: exported.tables.iter().map(|table| table.bytes).sum(),
+        load: request
+            .format
+            .is_loadable()
+            .then(|| load_command(&request.to)),
         exact: exported.doubt.is_none(),
     };
     let mut out = Lines::new(args.output.json);
@@ -152,6 +176,16 @@ pub async fn run(args: Args) -> Outcome {
     }
     out.print(&Line::Total(total))?;
     exported.doubt.map_or(Ok(Exit::Ok), Err)
+}
+
+fn load_command(dir: &Path) -> String {
+    let script = dir.join(export::LOAD_SCRIPT).display().to_string();
+    // A shell would take it for an option.
+    let prefix = if script.starts_with('-') { "./" } else { "" };
+    format!(
+        "sh {prefix}{} -h HOST -P 4000 -u root -p",
+        storage::quoted(&script)
+    )
 }
 
 impl From<ExportedTable> for Table {
@@ -183,14 +217,20 @@ impl fmt::Display for Line {
                 counted(table.rows, "row"),
                 output::bytes(table.bytes)
             ),
-            Line::Total(total) => write!(
-                f,
-                "exported {} with {} as of {} to {}",
-                counted(total.tables, "table"),
-                counted(total.rows, "row"),
-                time::line(total.at.ts()),
-                total.to
-            ),
+            Line::Total(total) => {
+                write!(
+                    f,
+                    "exported {} with {} as of {} to {}",
+                    counted(total.tables, "table"),
+                    counted(total.rows, "row"),
+                    time::line(total.at.ts()),
+                    total.to
+                )?;
+                total
+                    .load
+                    .iter()
+                    .try_for_each(|load| write!(f, "\nto load it: {load}"))
+            }
         }
     }
 }

@@ -5,7 +5,7 @@ use std::fmt;
 
 use pitr_failure::Exit;
 use pitr_foundation::time;
-use pitr_tables::changes::{self, Listing, ShownRow};
+use pitr_tables::changes::{self, Listing, ShownRow, describe_tables};
 use pitr_tables::{Catalog, Name};
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -65,6 +65,10 @@ pub(in crate::cli) enum Line {
         updated: u64,
         /// The number of deleted rows.
         deleted: u64,
+        /// The numbers of rows that it changed in other tables, by their names; null if that is not known.
+        other_tables: Option<BTreeMap<String, u64>>,
+        #[serde(skip)]
+        other_tables_text: String,
     },
     /// A version of the row.
     Version {
@@ -100,6 +104,17 @@ pub async fn run(args: Args) -> Outcome {
             inserted: it.inserted,
             updated: it.updated,
             deleted: it.deleted,
+            other_tables_text: it
+                .other_tables
+                .as_ref()
+                .map(describe_tables)
+                .unwrap_or_default(),
+            other_tables: it.other_tables.map(|tables| {
+                let tables = tables.into_iter();
+                tables
+                    .map(|(name, rows)| (name.to_string(), rows))
+                    .collect()
+            }),
         })
     } else {
         let finding = changes::versions_of_row(&catalog, name, &args.row, limit, &options);
@@ -172,15 +187,19 @@ impl fmt::Display for Line {
                 inserted,
                 updated,
                 deleted,
+                other_tables_text,
                 ..
-            } => write!(
-                f,
-                "{} {}  {inserted} inserted, {updated} updated, {deleted} deleted  (started at {}){}",
-                committed.tso,
-                committed.local,
-                started.tso,
-                bounds(committed)
-            ),
+            } => {
+                write!(
+                    f,
+                    "{} {}  {inserted} inserted, {updated} updated, {deleted} deleted",
+                    committed.tso, committed.local
+                )?;
+                if !other_tables_text.is_empty() {
+                    write!(f, "; also {}", one_line(other_tables_text))?;
+                }
+                write!(f, "  (started at {}){}", started.tso, bounds(committed))
+            }
             Line::Version {
                 committed,
                 change,

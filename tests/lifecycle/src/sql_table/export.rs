@@ -32,6 +32,9 @@ impl World {
         let request = Request {
             to: dir.path().to_owned(),
             format: [Format::Sql, Format::Csv][self.times.len() % 2],
+            rename: None,
+            partitions: Vec::new(),
+            zone: None,
             temp_dir: self.temp_dir(),
         };
         let (answer, catalog) = match Box::pin(self.export_as_advised(asked, &request)).await {

@@ -6,7 +6,7 @@ use std::fs;
 use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
 use pitr_foundation::time::Point;
-use pitr_tables::undo::{self, Request, Selection};
+use pitr_tables::undo::{self, Request, Scope, Selection};
 use pitr_tables::{Catalog, Since, changes};
 use pitr_timeline::{LogSource, When};
 
@@ -72,25 +72,54 @@ impl World {
         let logged = changes.iter().filter(|(at, _)| *at <= undone.end);
         let transactions: BTreeSet<_> = logged.clone().map(|(at, _)| *at).collect();
         let ids = before.keys().chain(after.keys()).copied();
-        let (conflicts, restorable): (BTreeSet<i64>, BTreeSet<i64>) = ids
-            .filter(|id| before.get(id) != after.get(id))
-            .partition(|id| logged.clone().any(|(at, it)| *at > until && it == id));
+        let is_changed_again = |id: &i64| logged.clone().any(|(at, it)| *at > until && it == id);
+        let is_as_left = |id: &i64| {
+            archived.get(id) == after.get(id) && (after.contains_key(id) || !is_changed_again(id))
+        };
+        let wrong = ids.filter(|id| before.get(id) != after.get(id));
+        let wrong: BTreeSet<_> = wrong
+            .filter(|id| archived.get(id) != before.get(id))
+            .collect();
+        let conflicts: BTreeSet<_> = wrong.iter().copied().filter(|id| !is_as_left(id)).collect();
 
         // A row that was written after the end of the archive is only protected by the guard of its statement.
-        let mut rows = table.rows_at(Ts::MAX).unwrap_or(archived);
-        let mut expected = rows.clone();
-        for id in restorable
-            .iter()
-            .filter(|id| rows.get(*id) == after.get(*id))
-        {
-            expected.remove(id);
-            expected.extend(before.get(id).map(|note| (*id, note.clone())));
-        }
+        let present = table.rows_at(Ts::MAX).unwrap_or_else(|| archived.clone());
+        let mut rows = present.clone();
         for _run in 0..2 {
             execute(undone.sql.as_deref().unwrap_or_default(), &mut rows);
         }
 
-        let found = (&undone.transactions, &undone.conflicts, &rows);
+        // A deletion and an insertion may be taken for a move, so a later change of one may keep both as they are.
+        let is_half = |id: &i64| before.contains_key(id) != after.contains_key(id);
+        let may_stay = |id: &i64| {
+            let is_same_row = |other: &i64| {
+                after
+                    .get(other)
+                    .is_some_and(|it| before.get(id) == Some(it))
+            };
+            let is_partner = |other: &i64| {
+                is_half(id) && is_half(other)
+                    || is_same_row(other)
+                    || before
+                        .get(other)
+                        .is_some_and(|it| after.get(id) == Some(it))
+            };
+            changes
+                .iter()
+                .any(|(at, other)| *at > until && other != id && is_partner(other))
+        };
+        let mut expected = present.clone();
+        for id in wrong.difference(&conflicts) {
+            let has_stayed = may_stay(id) && rows.get(id) == present.get(id);
+            if present.get(id) == after.get(id) && !has_stayed {
+                expected.remove(id);
+                expected.extend(before.get(id).map(|note| (*id, note.clone())));
+            }
+        }
+        let mut own_conflicts = undone.conflicts.clone();
+        own_conflicts.retain(|id| conflicts.contains(id) || !may_stay(id));
+
+        let found = (&undone.transactions, &own_conflicts, &rows);
         let expected = (&transactions, &conflicts, &expected);
         if found != expected {
             let what = format!(
@@ -119,6 +148,8 @@ impl World {
         let request = Request {
             names: vec![name],
             selection: Selection::Period(period),
+            scope: Scope::Rows,
+            zone: None,
             to: dir.path().join("undo.sql"),
         };
         let writing = undo::run(&catalog, &request, &options, |conflict| {
@@ -143,22 +174,53 @@ impl World {
     }
 }
 
-/// Runs the statements on the table. Each has one number, the primary key, and its notes in quotes.
+/// Runs the statements on the table. Their only numbers are primary keys, and their only strings are notes.
 fn execute(sql: &str, rows: &mut Rows) {
-    for line in sql.lines().filter(|line| line.contains("`shop`.`orders`")) {
-        let id: Option<i64> = line.split([' ', '(', ',']).find_map(|it| it.parse().ok());
-        let id = id.unwrap();
-        let notes: Vec<_> = line.split('\'').skip(1).step_by(2).collect();
-        let current = rows.get(&id).cloned();
-        let (guard, result) = match (&line[..6], &notes[..]) {
-            ("INSERT", [note]) => (None, Some(*note)),
-            ("UPDATE", [note, guard]) => (Some(*guard), Some(*note)),
-            ("DELETE", [guard]) => (Some(*guard), None),
-            _ => unreachable!("a statement without its guard: {line}"),
-        };
-        if current.as_deref() == guard {
-            rows.remove(&id);
-            rows.extend(result.map(|note| (id, note.to_owned())));
+    let (mut at_begin, mut changed) = (rows.clone(), 0);
+    for statement in sql.split(";\n") {
+        if statement.contains("BEGIN") {
+            (at_begin, changed) = (rows.clone(), 0);
+        } else if let Some(condition) = statement.strip_prefix("SET @statement = IF(@rows = ") {
+            if numbers(condition)[0] != changed {
+                rows.clone_from(&at_begin);
+            }
+        } else if let Some((verb, rest)) = statement.split_once(" `shop`.`orders` ") {
+            changed += change_rows(verb, rest, rows);
         }
     }
+}
+
+/// Returns the number of changed rows.
+fn change_rows(verb: &str, rest: &str, rows: &mut Rows) -> i64 {
+    let (assignment, condition) = rest.split_once("WHERE").unwrap_or_default();
+    let mut changed = 0;
+    for id in BTreeSet::from_iter(numbers(rest)) {
+        let own = format!("WHEN `id` = {id} THEN");
+        let (guard, result) = match verb {
+            "INSERT IGNORE INTO" => (None, Some(note_after(rest, &format!("({id},")))),
+            "UPDATE IGNORE" => (
+                Some(note_after(condition, &own)),
+                Some(note_after(assignment, &own)),
+            ),
+            "DELETE FROM" => (Some(note_after(condition, &own)), None),
+            _ => unreachable!("an unknown statement: {verb}"),
+        };
+        if rows.get(&id).map(String::as_str) == guard {
+            rows.remove(&id);
+            rows.extend(result.map(|note| (id, note.to_owned())));
+            changed += 1;
+        }
+    }
+    changed
+}
+
+fn numbers(text: &str) -> Vec<i64> {
+    let words = text.split([' ', '(', ')', ',']);
+    words.filter_map(|word| word.parse().ok()).collect()
+}
+
+/// The first note after `mark`. Without that, all rows have the same.
+fn note_after<'a>(text: &'a str, mark: &str) -> &'a str {
+    let rest = text.split_once(mark).map_or(text, |(_, rest)| rest);
+    rest.split('\'').nth(1).unwrap()
 }
