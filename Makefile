@@ -103,12 +103,13 @@ soak: build embedded
 	PITR_LIFECYCLE_SEEDS=$${PITR_LIFECYCLE_SEEDS:-0..100000} cargo test --locked --release -p pitr-lifecycle --test sequences -- seeds_hold --nocapture
 	first=$$(date +%s); PITR_LIFECYCLE_YEARS=$${PITR_LIFECYCLE_YEARS:-$$first..$$((first + 20))} cargo test --locked --release -p pitr-lifecycle --test sequences -- whole_years --nocapture
 	PITR_LIFECYCLE_STATES=$${PITR_LIFECYCLE_STATES:-0..20} cargo test --locked --release -p pitr-lifecycle --test sequences -- random_seven_years --nocapture
-	scripts/interop build pd minio ceph seaweedfs rsync
+	scripts/interop build pd minio ceph seaweedfs rsync mysql
 	PITR_ROUNDS=$${PITR_ROUNDS:-20} $(TESTS) interop --peer pd --time-factor 20
 	PITR_STORAGE_MINUTES=$${PITR_STORAGE_MINUTES:-15} $(TESTS) interop --only LifeCycleOn LifeCycleOfTikv
 	PITR_INSTALL=1 $(TESTS) interop --only Install
 	PITR_JUICEFS_SEEDS=$${PITR_JUICEFS_SEEDS:-0..200} $(TESTS) interop --only RandomTrees --time-factor 50
-	PITR_ACCIDENT_SEEDS=$${PITR_ACCIDENT_SEEDS:-0..40} $(TESTS) interop --only Accidents. --time-factor 20
+	PITR_ACCIDENT_SEEDS=$${PITR_ACCIDENT_SEEDS:-0..40} $(TESTS) interop --only Accidents. BusyFolders. exactly_as_it_was --time-factor 20
+	PITR_ROW_SEEDS=$${PITR_ROW_SEEDS:-0..200} $(TESTS) interop --peer mysql --time-factor 20
 	PITR_FILES=$${PITR_FILES:-10000} $(TESTS) interop --only LargeFolder --time-factor 20
 	export PITR_MEMORY=full; $(RELEASE_CARGO) test --locked --release --workspace --test it -- memory:: --skip memory::costs --nocapture --test-threads=1
 

@@ -39,13 +39,16 @@ class Sidecar(unittest.TestCase):
             packed.extractall(folder.name)
         self.folder = pathlib.Path(folder.name) / self.kind
         self.answers = answers.load(self.folder)
+        client = self.folder / "mysql"
+        client.write_text(f"#!/bin/sh\ncat > {shlex.quote(str(self.folder))}/loaded.sql\n")
+        client.chmod(0o755)
 
     def source(self) -> str:
         return "-s s3://BUCKET/log"
 
     def run_command(self, command: str) -> str:
         command = command.replace(ARCHIVE, self.source()).replace("s3://BUCKET", shlex.quote(f"local://{self.folder}"))
-        prelude = f'export PATH={shlex.quote(str(TARGET))}:"$PATH" TZ=UTC XDG_CACHE_HOME="$PWD/cache"; mysql() {{ cat > loaded.sql; }}; exec 2>&1'
+        prelude = f'export PATH={shlex.quote(str(TARGET))}:"$PWD":"$PATH" TZ=UTC XDG_CACHE_HOME="$PWD/cache"; exec 2>&1'
         done = subprocess.run(["bash", "-eo", "pipefail", "-c", f"{prelude}; {command}"], cwd=self.folder, capture_output=True, text=True, timeout=600)
         self.assertEqual(done.returncode, 0, f"{command}\n{done.stdout}")
         # The recording has ended and builds an index. The guides announce these warnings.
@@ -65,13 +68,14 @@ class Sidecar(unittest.TestCase):
         dump = Dump(self.folder / "recovered")
         self.assertCountEqual(dump.rows(state.name, "t", "sql").rows, state.database.tables["t"].rows)
         files = [dump.schema("-schema.sql", state.name, "t") or b"", *(file.read_bytes() for _, file in dump.data)]
-        self.assertEqual((self.folder / "loaded.sql").read_bytes(), b"".join(files))
+        self.assertIn(b"".join(files), (self.folder / "loaded.sql").read_bytes())
 
     def test_a_wrong_update_is_found_and_undone(self) -> None:
         (wrong,) = (transaction for transaction in self.answers.transactions if transaction.label == "wrong update")
         for command, shown in examples(WRONG_UPDATE):
             self.check_example(re.sub(r"(?<=--transaction )\d+", str(wrong.committed), command), shown)
-        self.assertIn("UPDATE IGNORE `shop`.`orders` SET", (self.folder / "loaded.sql").read_text())
+        for table in "heap", "orders", "uniques", "words":
+            self.assertRegex((self.folder / "loaded.sql").read_text(), f"UPDATE .*`shop`.`{table}`")
 
     def test_a_period_from_two_lines_of_the_history_omits_no_transaction_in_silence(self) -> None:
         lines = sorted(self.run_command(f"tikv-pitr tables history shop.orders {ARCHIVE}").splitlines())

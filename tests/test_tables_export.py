@@ -1,5 +1,6 @@
 """`tables export` on a recorded archive of a real TiDB: values that need care, and damaged objects."""
 
+import itertools
 import json
 import os
 import pathlib
@@ -8,10 +9,13 @@ import subprocess
 import tarfile
 import tempfile
 import unittest
+from typing import Any
 
+from harness.import_client import new
 from harness.workplace import ROOT, TARGET
 
 DAMAGED_ARCHIVE, UNVERIFIED = 20, 23
+BITS = 0x01, 0x80
 
 
 class Recorded(unittest.TestCase):
@@ -39,6 +43,11 @@ class Export(Recorded):
         code, messages, _ = self.export("types.vectors")
         self.assertEqual(code, 0, messages)
         self.assertIn("was not dropped or truncated since", messages)
+
+    def test_the_export_of_a_database_names_the_tables_that_it_has_lost(self) -> None:
+        for database in "ddl_drop_table", "ddl_truncate":
+            _, messages, _ = self.export(database)
+            self.assertRegex(messages, rf"{database}\.t\b.*--at \d{{18}}")
 
     def test_an_ingest_that_is_attributed_to_an_index_build_is_reported(self) -> None:
         code, messages, _ = self.export("shop.orders")
@@ -117,6 +126,56 @@ class StockBr(Recorded):
         self.assertEqual((code, files), (DAMAGED_ARCHIVE, {}), messages)
         self.assertIn("the backup does not contain shop.orders", messages)
         self.assertIn(lost.name, messages)
+
+    def plain_meta(self) -> Any:
+        """The `backupmeta` of a released BR, which lists the files and schemas itself, without a checksum."""
+        full, meta = self.log.parent / "full", new("backup.BackupMeta")
+        meta.ParseFromString((full / "backupmeta").read_bytes())
+        for node in *meta.file_index.meta_files, *meta.schema_index.meta_files:
+            leaf = new("backup.MetaFile")
+            leaf.ParseFromString((full / node.name).read_bytes())
+            meta.files.extend(leaf.data_files)
+            meta.schemas.extend(leaf.schemas)
+        for member in "file_index", "schema_index", "version":
+            meta.ClearField(member)
+        return meta
+
+    def test_a_later_backup_of_one_database_does_not_hide_the_others(self) -> None:
+        code, messages, expected = self.export_with_backup("shop")
+        self.assertEqual(code, 0, messages)
+        meta, backups = self.plain_meta(), self.folder / "backups"
+        schemas = [it for it in meta.schemas if json.loads(it.db)["db_name"]["L"] == "ddl_truncate"]
+        meta.ClearField("files")
+        meta.ClearField("schemas")
+        meta.schemas.extend(schemas)
+        meta.end_version += 1
+        (backups / "db").mkdir(parents=True)
+        (backups / "db/backupmeta").write_bytes(meta.SerializeToString())
+        (self.log.parent / "full").rename(backups / "full")
+        code, messages, files = self.export("shop", "--snapshot", f"local://{backups}")
+        files.pop("metadata", None)
+        self.assertEqual((code, files), (0, expected), messages)
+
+    def test_no_flipped_bit_in_the_bounds_of_a_file_hides_rows(self) -> None:
+        meta, self.log = self.plain_meta(), self.log.parent / "full"
+
+        def export() -> tuple[int, str, dict[str, bytes]]:
+            (self.log / "backupmeta").write_bytes(meta.SerializeToString())
+            return self.export("ddl_truncate.t")
+
+        code, messages, expected = export()
+        self.assertEqual((code, b"INSERT" in b"".join(expected.values())), (0, True), messages)
+        (table,) = (json.loads(it.table) for it in meta.schemas if it.table and json.loads(it.db)["db_name"]["L"] == "ddl_truncate")
+        rows = b"t" + (table["id"] | 1 << 63).to_bytes(8, "big") + b"_r"
+        (file,) = (it for it in meta.files if it.cf == "write" and it.start_key <= rows + b"\x80" < it.end_key)
+        for member in "start_key", "end_key":
+            key = getattr(file, member)
+            for position, bit in itertools.product(range(7, len(key)), BITS):
+                setattr(file, member, key[:position] + bytes([key[position] ^ bit]) + key[position + 1 :])
+                code, messages, files = export()
+                with self.subTest(member=member, position=position, bit=bit):
+                    self.assertIn((code, files), [(0, expected), (DAMAGED_ARCHIVE, {})], messages)
+            setattr(file, member, key)
 
     def test_a_changed_time_of_the_backup_is_damage(self) -> None:
         file = self.log.parent / "full/backupmeta"

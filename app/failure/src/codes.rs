@@ -737,6 +737,12 @@ codes! {
         effect: "Nothing was changed.",
         action: "Run the command as the user who made the undo, with the same path, times and mount."
     }
+    VolumeFull = 1537 => Conflict {
+        title: "The volume has too little free space",
+        cause: "The files that `volumes undo` would restore exceed the capacity of the volume, or the quota of a folder.",
+        effect: "The plan was not applied.",
+        action: "Free up space, or raise the limit with `juicefs config` or `juicefs quota set`, and run the command again. Root needs no space for files that are still in the trash."
+    }
     RestoreAccessDenied = 1540 => Conflict {
         title: "The restore worker may not use this storage or key",
         cause: "A worker reads local files, and uses its own credentials and keys, only for the storages in its configuration.",

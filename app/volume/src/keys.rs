@@ -217,7 +217,7 @@ pub struct Attributes {
 }
 
 /// A time of a file.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct FileTime {
     /// Seconds since 1970.
     pub seconds: i64,

@@ -7,12 +7,14 @@
 //! | [`slices`] | the objects that hold the contents of a file |
 //! | [`setting`] | the settings of a volume, and the URL of its bucket |
 //! | [`stand_in`] | a volume whose files are named by numbers, to read contents by their slices |
+//! | [`quota`] | the quotas of folders |
 //! | [`acl`] | access control lists |
 //! | [`path`] | paths, which are bytes, and their text form |
 
 pub mod acl;
 pub mod keys;
 pub mod path;
+pub mod quota;
 pub mod ranges;
 mod s3_address;
 pub mod setting;

@@ -69,7 +69,7 @@ pub(super) struct ShownBurst {
     renamed: Amount,
     /// Files and folders whose mode, owner, group or ACLs changed.
     permissions: Amount,
-    /// Files and folders that it added.
+    /// New files that replace lost ones: under the same name, or under that with a suffix.
     added: Amount,
     /// The first paths that it harmed.
     examples: Vec<String>,
@@ -156,10 +156,13 @@ async fn list(
     let mut speller = Tree::new(log.data(), volume, from).speller(to);
     let mut ranked: Vec<_> = found.iter().zip(1..).collect();
     ranked.sort_by_key(|(burst, _)| burst.first);
-    let mut doubts = Vec::new();
+    let (mut doubts, mut likeliest_command) = (Vec::new(), String::new());
     for (burst, rank) in ranked {
         let shown = show(burst, rank, start, volume, &paths, &mut speller).await?;
         doubts.extend(burst.pause_warning().map(|it| (it, shown.parts.clone())));
+        if rank == 1 {
+            likeliest_command.clone_from(&shown.command);
+        }
         out.print(&Line::Burst(Box::new(shown)))?;
     }
     out.flush();
@@ -168,7 +171,7 @@ async fn list(
     if found.len() > 1 && !likeliest.is_routine {
         let first = time::show(likeliest.first).to_second();
         output::say(&format!(
-            "the most likely accident began at {first}: {likeliest}"
+            "the most likely accident began at {first}: {likeliest}. To see the plan that undoes it, run `{likeliest_command}`"
         ));
     }
     for (warning, parts) in doubts {

@@ -255,10 +255,8 @@ impl Display {
             Event::Progress(names, bytes) => {
                 let ((done, all), bar) = (self.names.get(), self.bar.borrow());
                 self.names.set((done + names, all));
-                if !bar.is_hidden() {
-                    bar.set_message(format!("{}/{all}", done + names));
-                    bar.inc(bytes);
-                }
+                bar.set_message(format!("{}/{all}", done + names));
+                bar.inc(bytes);
             }
             Event::Problem(path, problem) => {
                 let (state, error) = match problem {

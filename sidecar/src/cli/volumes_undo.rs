@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use indicatif::ProgressBar;
 use pitr_failure::{Exit, advice, command};
 use pitr_foundation::time;
-use pitr_juicefs::undo::{self, Action, Change, Event, Problem, Report, Request, Status};
+use pitr_juicefs::undo::{self, Action, Change, Event, Mode, Problem, Report, Request, Status};
 use pitr_volume::path::VolumePath;
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -26,12 +26,14 @@ const EXAMPLES: &str = "\
 Examples:
   tikv-pitr volumes undo /photos -s s3://BUCKET/prod
   tikv-pitr volumes undo /photos --since 09:00 --until 09:30 --yes -s s3://BUCKET/prod
+  tikv-pitr volumes undo /site --since before-upgrade --exact -s s3://BUCKET/prod
   tikv-pitr volumes undo /photos --revert --yes -s s3://BUCKET/prod
 
 This requires the archive, a mount of the volume, its bucket and the `juicefs` program. Without
-`--yes`, it only prints the plan. Nothing is deleted: what the burst added or overwrote is moved
-into .tikv-pitr-undo on the volume. Files that were changed after the burst are kept and listed.
-After an interruption, run the same command again. One undo handles up to 1,000,000 names.
+`--yes`, it only prints the plan. Nothing is deleted: overwritten files, and new ones that replace
+lost ones, are moved into .tikv-pitr-undo on the volume. Other added files, and files that were
+changed after the burst, stay and are listed. After an interruption, run the same command again.
+One undo handles up to 1,000,000 names.
 
 Exit codes: 0 if everything is undone or kept, 20 if contents are missing, 30 if a change failed.
 A plan exits with 0.";
@@ -51,6 +53,12 @@ pub struct Args {
     /// are listed. Default: now.
     #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
     until: Option<String>,
+    /// Undo every change since `--since`, valid work included, so that the path is exactly as it was then. Added files are moved aside.
+    #[arg(long, requires = "since", conflicts_with = "keep_added")]
+    exact: bool,
+    /// Leave all added files, also those that replace lost ones under another name, such as `photo.jpg.locked`.
+    #[arg(long)]
+    keep_added: bool,
     /// Apply the plan.
     #[arg(long)]
     yes: bool,
@@ -106,7 +114,7 @@ pub(super) struct File {
     from: Option<String>,
     /// The length of a file.
     bytes: u64,
-    /// `planned` or `done`. Otherwise why it is not: `kept` because of later work; `lost`, `replaced`, `archived` or `hidden` as in
+    /// `planned` or `done`. Otherwise why it is not: `kept` because of later work; `added` if it is new and may be valid work; `lost`, `replaced`, `archived` or `hidden` as in
     /// `volumes check`; or `failed`. A `hidden` file has a second line if it can be undeleted.
     state: &'static str,
     /// The reason, for `kept` and `failed`; or a remark on a planned change.
@@ -146,6 +154,8 @@ pub(super) struct Total {
     without_attributes: u64,
     /// Names that were left as they are because of later work.
     kept: u64,
+    /// Names that were added around the time of the burst, and stay. The first 1,000 have a line.
+    added: u64,
     /// Names that were not undone for another reason.
     missing: u64,
 }
@@ -170,6 +180,11 @@ pub async fn run(args: Args) -> Outcome {
         path: args.path,
         since,
         until,
+        mode: match (args.exact, args.keep_added) {
+            (true, _) => Mode::Exact,
+            (_, true) => Mode::KeepAdded,
+            _ => Mode::Burst,
+        },
         mount: args.mount,
         reverts: args.revert,
         applies: args.yes,
@@ -207,11 +222,16 @@ fn advise(request: &Request, report: &Report) {
         arguments += &format!(" --mount {}", shell_word(&report.mount.to_string_lossy()));
     }
     let folder = report.folder.as_deref().unwrap_or(&report.mount).display();
+    let mode = match request.mode {
+        Mode::Burst => "",
+        Mode::KeepAdded => " --keep-added",
+        Mode::Exact => " --exact",
+    };
     let revert = command!["volumes undo", "{arguments} --revert --yes", Archive];
     let advice = match (report.status, request.reverts) {
         (Status::Planned, false) => advice![
             "nothing was changed. To apply this plan, run ",
-            command!["volumes undo", "{arguments} --yes", Archive]
+            command!["volumes undo", "{arguments}{mode} --yes", Archive]
         ],
         (Status::Planned, true) => advice!["nothing was changed. To apply this plan, run ", revert],
         (_, false) => advice![
@@ -246,6 +266,7 @@ fn total(request: &Request, report: &Report) -> Total {
         moved_aside: tally.moved_aside,
         without_attributes: tally.without_attributes,
         kept: tally.kept,
+        added: tally.added,
         missing: tally.lost + tally.failed,
     }
 }
@@ -309,6 +330,7 @@ impl Display {
                 ),
             ),
             Some(Problem::Kept(reason)) => ("kept", Some((*reason).to_owned())),
+            Some(Problem::Added) => ("added", None),
             Some(Problem::Contents(state)) => (ShownState::from(*state).as_str(), None),
             Some(Problem::Failed(error)) => ("failed", Some(error.clone())),
         };
@@ -394,6 +416,7 @@ impl fmt::Display for Total {
                 "without their owner or extended attributes",
             ),
             (self.kept, "kept because of later work"),
+            (self.added, "added and left in place"),
             (self.missing, "NOT undone"),
         ];
         others

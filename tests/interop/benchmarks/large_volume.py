@@ -25,7 +25,7 @@ FILES_PER_FOLDER = 1000
 SORTED_FILES = 100_000
 FILE, FOLDER = 1, 2
 PARTS = "bursts", "searches", "scans", "undo"
-UNDONE_FILES, UNDONE_FILE_BYTES = 1000, 16 << 10
+UNDONE_FILES, UNDONE_FILE_BYTES = 1000, 4 << 20
 
 
 def key(inode: int, rest: bytes) -> bytes:
@@ -92,7 +92,7 @@ def measure_bursts(volume: LoggedVolume, folder: str, victims: int, since: int) 
 
 
 def measure_undo(files: int) -> None:
-    """Both create the same files in the same mount. The undo also reads the archive, and reads each file from the bucket and back."""
+    """Both put the same files into the same mount. The undo reads the archive, checks the bucket, and takes the files from the trash."""
     with contextlib.ExitStack() as cleanups:
         volume = LoggedVolume(cleanups.callback, real_time=True)
         album, originals = volume.format(trash_days=1) / "album", volume.place.path("originals")
@@ -106,7 +106,7 @@ def measure_undo(files: int) -> None:
             volume.place.run("env", f"PATH={user.environment['PATH']}", *command, timeout=3600)
             took = time.monotonic() - began
             assert comparable(read_tree(album)) == comparable(read_tree(originals)), name
-            print(f"{name}, {files} files of {UNDONE_FILE_BYTES >> 10} KiB: {took:.1f} s, {files / took:.0f} files/s", flush=True)
+            print(f"{name}, {files} files of {UNDONE_FILE_BYTES >> 20} MiB: {took:.1f} s, {files / took:.0f} files/s", flush=True)
 
         report("cp -a", "cp", "-a", originals, album)
         volume.pause()

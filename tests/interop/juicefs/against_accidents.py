@@ -63,6 +63,12 @@ class AccidentTest(unittest.TestCase):
         differences = {path: (found.get(path), wanted.get(path)) for path in sorted(found.keys() | wanted.keys()) if found.get(path) != wanted.get(path)}
         self.assertFalse(differences, "each path has what was found, and what was expected")
 
+    def assert_nothing_is_deleted(self, earlier: Tree) -> None:
+        def contents(tree: Tree) -> collections.Counter[bytes | None]:
+            return collections.Counter(entry.contents for entry in tree.values() if entry.type == "file")
+
+        self.assertEqual(contents(earlier) - contents(read_tree(self.root)), {})
+
 
 class Accidents(AccidentTest):
     def test_rm_rf(self) -> None:
@@ -128,12 +134,6 @@ class Accidents(AccidentTest):
         during = [(str(command), int(since), int(until)) for command, since, until in found if int(since) < ended and began < int(until)]
         self.assertEqual([began <= since and until <= ended for _, since, until in during], [True], f"from {began} to {ended}: {during}")
         return during[0][0]
-
-    def assert_nothing_is_deleted(self, earlier: Tree) -> None:
-        def contents(tree: Tree) -> collections.Counter[bytes | None]:
-            return collections.Counter(entry.contents for entry in tree.values() if entry.type == "file")
-
-        self.assertEqual(contents(earlier) - contents(read_tree(self.root)), {})
 
 
 class EncryptedPhotos(AccidentTest):

@@ -3,6 +3,7 @@
 import json
 import os
 import pathlib
+import re
 import signal
 import subprocess
 import unittest
@@ -61,6 +62,14 @@ def server():
     if not pathlib.Path(program).is_file():
         raise Failure(f"TIKV_SERVER={program} is no file")
     return program
+
+
+def release() -> tuple[int, int]:
+    """The major and minor version of the server."""
+    found = re.search(r"Release Version:\s+(\d+)\.(\d+)", version())
+    if not found:
+        raise Failure(f"{server()} prints no version")
+    return int(found[1]), int(found[2])
 
 
 def version():

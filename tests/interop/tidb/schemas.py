@@ -1,10 +1,12 @@
 """Tables that cover each type, handle, collation and partitioning, and random ones. Each has a column `n` that the workload updates."""
 
+import os
 import random
 from dataclasses import dataclass, field
 
 from pymysql.converters import escape_string  # type: ignore[import-untyped]
 
+from interop.launchers import tikv_stores
 from interop.tidb.session import quoted
 
 
@@ -128,6 +130,10 @@ TYPES: dict[str, dict[str, list[str]]] = {
     "documents": {"JSON": JSONS},
     "vectors": {"VECTOR": literals("[]", "[0]", "[1.5,-2,0.1]", "[3.4028234e38,1e-45,16777216,1e-7,1e21]"), "VECTOR(3)": literals("[1,2,3]", "[-0.25,1e10,0]")},
 }
+# An older TiKV cannot read a table that has a vector.
+HAS_VECTORS = not os.environ.get("TIKV_SERVER") or tikv_stores.release() >= (8, 4)
+if not HAS_VECTORS:
+    del TYPES["vectors"]
 VALUES = {kind: values for group in TYPES.values() for kind, values in group.items()}
 COLLATIONS = (
     "utf8mb4_bin", "utf8mb4_general_ci", "utf8mb4_unicode_ci", "utf8mb4_0900_ai_ci", "utf8mb4_0900_bin", "utf8_bin", "utf8_general_ci", "utf8_unicode_ci",
@@ -260,7 +266,7 @@ def defaults() -> list[Schema]:
         added("given_not_null", [f"{kind} NOT NULL" for kind in given[:-2]]),
         added("implied", [f"{kind} NOT NULL" for kind in implied]),
         added("not_utf8", ["VARBINARY(4) DEFAULT x'ff80'"]),
-        added("empty_vector", ["VECTOR NOT NULL"]),
+        *([added("empty_vector", ["VECTOR NOT NULL"])] if HAS_VECTORS else []),
         added(
             "changed", ["INT DEFAULT 1", "INT", "VARCHAR(5) NOT NULL DEFAULT 'old'", "INT DEFAULT 4", "ENUM('a', 'b') DEFAULT 'b'", "INT DEFAULT 6"],
             "ALTER TABLE {t} ALTER c0 SET DEFAULT 2", "ALTER TABLE {t} ALTER c1 SET DEFAULT 3", "ALTER TABLE {t} MODIFY c2 VARCHAR(9) NOT NULL DEFAULT 'new'",

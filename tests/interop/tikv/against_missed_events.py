@@ -7,6 +7,7 @@ import unittest
 
 from harness.txn_client import TxnClient
 from harness.workplace import end
+from interop.launchers import tikv_stores
 from interop.launchers.fleet import http
 from interop.tikv.deployment import WithDeployment
 
@@ -69,8 +70,10 @@ class MissedEvents(WithDeployment):
 
     def test_nothing_is_lost_by_a_resume_after_a_missed_pause(self) -> None:
         it = self.it
-        skipped = 'skip_retry_observe{reason="stale-command"}'
-        skipped_before = self.metric(skipped)
+        # TiKV 7.5 scans its regions again, and so loses nothing.
+        skips_scan = tikv_stores.release() >= (8, 0)
+        sign = 'skip_retry_observe{reason="stale-command"}' if skips_scan else 'initial_scan_reason{reason="leader-changed"}'
+        before = self.metric(sign)
         # Otherwise it would repeat the pause.
         assert it.serve
         it.serve.send_signal(signal.SIGSTOP)
@@ -79,11 +82,12 @@ class MissedEvents(WithDeployment):
             self.assertEqual(self.task_status(), 0)
             at = it.write("missed-pause")
             self.change_log("resume")
-            it.wait("TiKV skips the scan", lambda: self.metric(skipped) > skipped_before)
+            it.wait("TiKV takes the resume for a start", lambda: self.metric(sign) > before)
         finally:
             it.serve.send_signal(signal.SIGCONT)
 
-        it.wait("serve repairs it", lambda: self.count_in_log("serve", "it has missed a pause or a stop"))
+        if skips_scan:
+            it.wait("serve repairs it", lambda: self.count_in_log("serve", "it has missed a pause or a stop"))
         self.assert_complete(at)
 
 

@@ -107,6 +107,8 @@ class Unattended(WithDeployment):
 
     def test_the_log_file_of_a_killed_flush_is_deleted_behind_the_truncation_point(self) -> None:
         it = self.it
+        # The folder of the metas exists only after the first flush.
+        it.log("before-kill")
         it.stop_serve()
 
         # TiKV writes the log file, but not its meta.

@@ -12,10 +12,10 @@ use super::activity::Harm;
 /// From this many names on, even a burst that looks like ordinary work is shown.
 const MIN_NOTABLE_NAMES: u64 = 20;
 
-/// Destructive changes that probably have one cause, and the files that were added with them.
+/// Destructive changes that probably have one cause, and the new files that clearly replace lost ones.
 #[derive(Clone, Debug)]
 pub struct Burst {
-    /// Its first commit, which may be an addition.
+    /// Its first commit, which may be the creation of a replacement.
     pub first: Ts,
     /// Its last commit.
     pub last: Ts,
@@ -98,7 +98,7 @@ pub struct Counts {
     pub renamed: Amount,
     /// Their mode, owner, group or ACLs changed.
     pub permissions: Amount,
-    /// New names.
+    /// New files that replace lost ones: under the same name, or under that with a suffix.
     pub added: Amount,
 }
 

@@ -65,6 +65,8 @@ type Permissions = (u16, u32, u32, [u32; 2]);
 /// What one commit did to an inode. `length` is the one before.
 enum Step {
     Created,
+    /// Its modification time was set to an earlier one, as programs do that preserve attributes.
+    Backdated,
     /// Without a harm: an append, or a new modification time.
     Contents {
         harm: Option<Harm>,
@@ -75,6 +77,8 @@ enum Step {
         length: u64,
         before: Permissions,
         after: Permissions,
+        /// No other user had access before, or it is a symbolic link, whose mode means nothing.
+        was_private: bool,
     },
 }
 
@@ -249,8 +253,12 @@ impl Inode {
                 length,
                 before: permissions(before),
                 after: permissions(after),
+                was_private: before.mode & 0o077 == 0 || before.kind == Kind::Link,
             };
             self.steps.push((at, step));
+        }
+        if after.modified < before.modified {
+            self.steps.push((at, Step::Backdated));
         }
         if after.kind != Kind::File {
             return;
@@ -305,6 +313,13 @@ impl Inode {
             let born = self.since.max(file.created);
             match step {
                 Step::Created => (file.created, file.saved) = (at, at),
+                // `cp -a` and `tar` complete a folder after its contents, however long those take.
+                Step::Backdated
+                    if !file.created.is_zero() && rewrite.is_none() && chmod.is_none() =>
+                {
+                    file.saved = at
+                }
+                Step::Backdated => {}
                 Step::Contents {
                     harm,
                     length,
@@ -332,16 +347,14 @@ impl Inode {
                     length,
                     before,
                     after,
+                    was_private,
                 } => match chmod {
                     Some((edit, original)) if follows(edits[edit].ended, at) => {
                         edits[edit].ended = at;
                         edits[edit].is_reversal |= after == original;
                     }
                     // `cp -a`, `tar`, `rsync` and `gzip` keep a new file private until it is complete.
-                    None if before.0 & 0o077 == 0
-                        && !file.saved.is_zero()
-                        && follows(file.saved, at) =>
-                    {
+                    None if was_private && !file.saved.is_zero() && follows(file.saved, at) => {
                         file.saved = at;
                     }
                     _ => {

@@ -10,11 +10,10 @@ use pitr_volume::keys::Kind;
 use pitr_volume::path::{self, VolumePath};
 
 use super::activity::{Harm, follows};
-use super::additions;
 use super::burst::{Burst, Counts, Part, Removal};
 use super::changes::{Changes, Hint, Loss};
 use super::groups::{self, MAX_PAUSE};
-use super::places::{Level, common};
+use super::places::Level;
 
 /// The bursts that are described.
 const MAX_BURSTS: usize = 1_000;
@@ -191,7 +190,7 @@ fn describe(changes: &Changes<'_>, group: &[usize], class: Class, [from, to]: [T
     let (activity, losses) = (changes.activity, losses_of(changes, group));
     let times: Vec<_> = losses.iter().map(|loss| loss.at).collect();
     let (first_loss, last_loss) = (times[0], times[times.len() - 1]);
-    // No addition may move the start to a time at which a lost file was not complete.
+    // No substitute may move the start to a time at which a lost file was not complete.
     let complete_since = losses
         .iter()
         .map(|loss| {
@@ -224,15 +223,7 @@ fn describe(changes: &Changes<'_>, group: &[usize], class: Class, [from, to]: [T
         }
     }
     let is_routine = class <= Class::InTemporaryFolder;
-    let mut folder = groups::folder_of(changes, group);
-    if !is_routine {
-        for addition in additions::of_group(changes, group, complete_since, [first, last]) {
-            let [_, ended] = activity.time_of_addition(addition.link);
-            (first, last) = (first.min(addition.at), last.max(ended));
-            folder = common(folder, changes.folder(addition.place));
-            added.push(addition.link);
-        }
-    }
+    let folder = groups::folder_of(changes, group);
     for link in added {
         let inode = activity.links[link].inode;
         counts.added.add_file(activity.file(inode).bytes);

@@ -8,7 +8,6 @@
 //! | `collector` | reduces their versions to an `activity`: the lifetimes of names, and the edits of files |
 //! | `changes` | the losses and additions in that; `places` has their paths, and `naming` the names that ordinary work uses |
 //! | `groups` | the losses that belong together |
-//! | `additions` | what a group has added |
 //! | `detect` | ranks the groups, and describes each as a [`Burst`] |
 //! | `start` | whether a burst may have begun before the search |
 //! | `choice` | the burst that is taken for the accident |
@@ -19,7 +18,6 @@
 //! Only `read`, `choice` and `deletions` do I/O.
 
 mod activity;
-mod additions;
 mod burst;
 mod changes;
 mod choice;

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::mem;
 
-use pitr_failure::{Code, Failure};
+use pitr_failure::Failure;
 use pitr_format::Ts;
 use pitr_operations::past::PastData;
 use pitr_volume::keys::{self, Attributes, FileTime, Kind, ROOT_INODE, TRASH_INODE};
@@ -14,7 +14,8 @@ use pitr_volume::stand_in::Chunk;
 use super::changes::{Changes, Folder, Name, Object, Version};
 use super::journal::Target;
 use super::plan::{Slot, Stamp, Time};
-use super::{MAX_NAMES, UNDO_FOLDER};
+use super::rollback::Scope;
+use super::{MAX_NAMES, UNDO_FOLDER, too_many_names};
 use crate::diff::Differences;
 use crate::model::RECOVERY_FOLDER;
 use crate::model::names::Names;
@@ -33,6 +34,12 @@ const CURRENT: usize = 3;
 
 pub(super) fn time_of(time: FileTime) -> Time {
     (time.seconds, time.nanoseconds)
+}
+
+/// Names in the working folders of recoveries and undos do not count.
+pub(super) fn is_working_path(path: &VolumePath) -> bool {
+    let working = [UNDO_FOLDER.as_bytes(), RECOVERY_FOLDER.as_bytes()];
+    path.names().iter().any(|name| working.contains(name))
 }
 
 /// Returns the attributes and the change time of those inodes that existed.
@@ -106,6 +113,8 @@ struct Reader<'a> {
     paths: &'a [VolumePath],
     times: [Ts; 4],
     names: [Names<'a>; 4],
+    /// Of a rollback.
+    scope: Option<Scope<'a>>,
 }
 
 /// `paths`: the stored paths that are undone. `until`: later changes of files are ignored, including those of the burst. Also returns how
@@ -127,6 +136,7 @@ pub(super) async fn read(
         paths,
         times,
         names: times.map(|at| Names::new(Tree::new(log.data(), volume, at))),
+        scope: (target.is_rollback).then(|| Scope::new(log, volume, paths, [before, last])),
     };
     let objects = reader.objects().await?;
     let found = objects.iter().filter(|it| target.includes(&it.inode));
@@ -163,10 +173,7 @@ impl<'a> Reader<'a> {
                     objects.push(object);
                 }
                 if names.max(seen.len()) > MAX_NAMES {
-                    let what = format!("the burst has changed more than {MAX_NAMES} names");
-                    return Err(Failure::new(Code::BadArguments, what)
-                        .effect("nothing was changed")
-                        .action("undo it for one subfolder at a time"));
+                    return Err(too_many_names());
                 }
             }
         }
@@ -207,8 +214,12 @@ impl<'a> Reader<'a> {
         self.names[AFTER].prefetch(inodes).await?;
         let mut objects = Vec::new();
         for inode in inodes.iter().copied() {
-            let mut old = self.names_of(inode, BEFORE).await?;
-            let new = self.names_of(inode, AFTER).await?;
+            let known = (before.attributes.get(&inode)).or(after.attributes.get(&inode));
+            let Some((attributes, _)) = known else {
+                continue;
+            };
+            let mut old = self.undone_names(inode, attributes.kind, BEFORE).await?;
+            let new = self.undone_names(inode, attributes.kind, AFTER).await?;
             let is_own = self.target.includes(&inode);
             if !is_own && new.len() >= old.len() {
                 continue;
@@ -219,12 +230,9 @@ impl<'a> Reader<'a> {
                 old.retain(|name| self.is_inside(name) || left.contains(&name.slot));
             }
             let versions = (before.version(inode, old), after.version(inode, new));
-            let Some((attributes, _)) = (before.attributes.get(&inode))
-                .or(after.attributes.get(&inode))
-                .filter(|_| versions.0.is_some() || versions.1.is_some())
-            else {
+            if versions == (None, None) {
                 continue;
-            };
+            }
             let (is_rewritten, is_written) = match &versions {
                 (Some(old), Some(new)) => {
                     let differs = before.has_other_contents(&after, inode);
@@ -237,6 +245,9 @@ impl<'a> Reader<'a> {
             let changed = |page: &Page| page.attributes.get(&inode).map(|(_, time)| *time);
             let exists = (latest.attributes.get(&inode))
                 .is_some_and(|(it, _)| it.links > 0 && it.parent < TRASH_INODE);
+            let is_intact = versions.1.is_none()
+                && !before.has_other_contents(&latest, inode)
+                && before.extended.get(&inode) == latest.extended.get(&inode);
             objects.push(Object {
                 inode,
                 kind: attributes.kind,
@@ -248,6 +259,7 @@ impl<'a> Reader<'a> {
                     || after.extended.get(&inode) != latest.extended.get(&inode),
                 changed: changed(&latest).filter(|_| exists),
                 outdated: changed(&before).filter(|time| changed(&after) != Some(*time)),
+                deleted_intact: changed(&latest).filter(|_| is_intact),
             });
         }
         Ok(objects)
@@ -270,12 +282,30 @@ impl<'a> Reader<'a> {
         })
     }
 
-    /// Names in the working folders of recoveries and undos do not count.
+    /// A rollback takes no file from elsewhere, and puts none there. A folder is moved back, because what is in it may be unchanged.
+    async fn undone_names(
+        &mut self,
+        inode: u64,
+        kind: Kind,
+        side: usize,
+    ) -> Result<Vec<Name>, Failure> {
+        let names = self.names_of(inode, side).await?;
+        let Some(scope) = self.scope.as_mut().filter(|_| kind != Kind::Folder) else {
+            return Ok(names);
+        };
+        let mut inside = Vec::new();
+        for name in names {
+            if scope.contains(&name.slot).await? {
+                inside.push(name);
+            }
+        }
+        Ok(inside)
+    }
+
     async fn names_of(&mut self, inode: u64, side: usize) -> Result<Vec<Name>, Failure> {
-        let working = [UNDO_FOLDER.as_bytes(), RECOVERY_FOLDER.as_bytes()];
         let names = self.names[side].of(inode).await?.into_iter();
         Ok(names
-            .filter(|name| !name.path.names().iter().any(|it| working.contains(it)))
+            .filter(|name| !is_working_path(&name.path))
             .map(|name| Name {
                 slot: Slot::new(name.folder, &name.name),
                 path: name.path,

@@ -1,6 +1,6 @@
 //! What a burst did to its files and folders, and the items in which that is taken back.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
 use pitr_volume::keys::Kind;
 use pitr_volume::path::VolumePath;
@@ -41,6 +41,8 @@ pub(super) struct Object {
     pub changed: Option<Time>,
     /// Its change time before the burst, if the live volume cannot have that any more.
     pub outdated: Option<Time>,
+    /// Its change time at the end of the archive, if the burst deleted it and it still has its earlier contents there.
+    pub deleted_intact: Option<Time>,
 }
 
 impl Object {
@@ -195,6 +197,37 @@ impl Changes {
             }
         }
         Changes::new(objects, folders, self.ended)
+    }
+
+    /// Omits the added files whose names nothing else needs.
+    pub fn keep_added(&mut self) {
+        let needed = self.items.iter().filter_map(|item| item.to.clone());
+        let (slots, paths): (HashSet<_>, HashSet<_>) = needed.map(|it| (it.slot, it.path)).unzip();
+        let is_needed = |name: &Name| slots.contains(&name.slot) || paths.contains(&name.path);
+        self.items.retain(|item| {
+            self.objects[item.object].before.is_some() || item.from.as_ref().is_some_and(is_needed)
+        });
+    }
+
+    /// Omits the files that are unchanged copies of lost ones, under the same paths. `copies`: see
+    /// [`History::copy_at`](super::planner::History::copy_at).
+    pub fn without_copies(self, copies: &HashMap<u64, (u64, Time)>) -> Self {
+        let by_inode: HashMap<_, _> = self.objects.iter().map(|it| (it.inode, it)).collect();
+        let paths =
+            |names: &[Name]| -> BTreeSet<_> { names.iter().map(|it| it.path.clone()).collect() };
+        let unchanged_copy = |lost: &Object| {
+            let (inode, until) = *copies.get(&lost.inode)?;
+            let copy = by_inode.get(&inode).filter(|it| it.kind != Kind::Folder)?;
+            let (old, new) = (lost.before.as_ref()?, copy.after.as_ref()?);
+            let is_same = new.stamp == Stamp { inode, ..old.stamp }
+                && new.extended == old.extended
+                && paths(&new.names) == paths(&old.names);
+            (is_same && copy.changed? <= until).then_some(inode)
+        };
+        let unchanged: HashSet<_> = self.objects.iter().filter_map(unchanged_copy).collect();
+        let mut objects = self.objects;
+        objects.retain(|object| !unchanged.contains(&object.inode));
+        Changes::new(objects, self.folders, self.ended)
     }
 
     pub fn object(&self, item: &Item) -> &Object {

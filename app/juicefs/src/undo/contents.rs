@@ -1,6 +1,6 @@
 //! Checks the contents that an undo needs in the bucket, and copies them into its folder.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::io::{self, ErrorKind};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -78,6 +78,12 @@ impl<'a> Copies<'a> {
         (self.nodes.iter())
             .filter_map(|(item, node)| Some((*item, *states.get(&node.path)?)))
             .collect()
+    }
+
+    /// Omits items that were staged in another way. Returns whether any are left.
+    pub fn omit(&mut self, items: &HashSet<usize>) -> bool {
+        self.nodes.retain(|(item, _)| !items.contains(item));
+        !self.nodes.is_empty()
     }
 
     /// Copies into `dir`, and adds what fails to `staged`. `shown_for`: the name under which undeleted objects are recorded.

@@ -58,6 +58,9 @@ pub(super) struct Target {
     pub may_continue: bool,
     /// Otherwise, contents that changed in its time are other work.
     pub has_overwritten: bool,
+    /// It is no burst, but every change of the period.
+    #[serde(default)]
+    pub is_rollback: bool,
     /// Sorted.
     pub inodes: Vec<u64>,
 }
@@ -329,6 +332,17 @@ fn folders_along(mount: &Mounted, path: &VolumePath) -> io::Result<Vec<Arc<Handl
     Ok(folders)
 }
 
+/// Returns the folder in which [`create_home`] would probably create it.
+pub(super) fn likely_home(mount: &Mounted, path: &VolumePath) -> io::Result<Arc<Handle>> {
+    let folders = folders_along(mount, path)?;
+    let writable = folders.into_iter().find(|folder| is_writable(folder));
+    Ok(writable.unwrap_or_else(|| mount.root.clone()))
+}
+
+fn is_writable(folder: &Handle) -> bool {
+    rustix::fs::access(folder.local(), Access::WRITE_OK | Access::EXEC_OK).is_ok()
+}
+
 /// Returns the [`UNDO_FOLDER`] for a new undo; `None` if this user cannot write any folder of the path.
 pub(super) fn create_home(mount: &Mounted, path: &VolumePath) -> io::Result<Option<Arc<Handle>>> {
     let name = UNDO_FOLDER.as_bytes();
@@ -346,7 +360,7 @@ pub(super) fn create_home(mount: &Mounted, path: &VolumePath) -> io::Result<Opti
             // The planner takes a new time for a sign of later work.
             let _ = folder.set_modified(parent.modified);
         }
-        if rustix::fs::access(home.local(), Access::WRITE_OK | Access::EXEC_OK).is_ok() {
+        if is_writable(&home) {
             return Ok(Some(home));
         }
     }

@@ -7,9 +7,11 @@
 //! |---|---|
 //! | `discovery`, `search` | find the mount, and the burst or its earlier undo |
 //! | `archive`, `changes` | what the burst did |
+//! | `rollback` | what takes the place of a burst in [`Mode::Exact`] |
 //! | `mounted`, `live` | access to the mount, and what it shows now |
 //! | `planner`, `schedule`, `plan` | which steps are made, and in which order; without I/O |
-//! | `contents`, `staging`, `links` | prepare what is restored |
+//! | `space` | whether they fit into the volume |
+//! | `contents`, `trash`, `staging`, `links` | prepare what is restored |
 //! | `executor` | makes the steps |
 //! | `journal`, `rounds` | record them, and resume or revert them |
 //! | `run` | the order of all that |
@@ -27,11 +29,14 @@ mod mounted;
 mod plan;
 mod planner;
 mod preview;
+mod rollback;
 mod rounds;
 mod run;
 mod schedule;
 mod search;
+mod space;
 mod staging;
+mod trash;
 
 use std::ffi::OsString;
 use std::io;
@@ -54,6 +59,19 @@ use crate::contents::check::BucketOptions;
 pub const UNDO_FOLDER: &str = ".tikv-pitr-undo";
 /// The names of one undo. They are held in memory.
 pub const MAX_NAMES: usize = 1_000_000;
+/// The added names that one undo lists. It counts all of them.
+pub const MAX_LISTED_ADDITIONS: usize = 1_000;
+
+/// Which changes are undone.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Mode {
+    /// Those of one burst. An added file is moved aside only if it clearly replaces a lost one.
+    Burst,
+    /// The same, but an added file stays unless a lost one needs its name.
+    KeepAdded,
+    /// All from [`Request::since`] to [`Request::until`].
+    Exact,
+}
 
 /// What is undone, and how.
 pub struct Request {
@@ -69,6 +87,8 @@ pub struct Request {
     pub since: Option<Point>,
     /// A time at or after its end.
     pub until: Option<Point>,
+    /// Which changes are undone.
+    pub mode: Mode,
     /// Where the volume is mounted; `None` to search the mounts of this machine.
     pub mount: Option<PathBuf>,
     /// Take back an undo instead of a burst.
@@ -118,6 +138,8 @@ pub struct Tally {
     pub without_attributes: u64,
     /// See [`Problem::Kept`].
     pub kept: u64,
+    /// See [`Problem::Added`].
+    pub added: u64,
     /// See [`Problem::Contents`].
     pub lost: u64,
     /// See [`Problem::Failed`].
@@ -128,6 +150,7 @@ impl Tally {
     fn add(&mut self, change: &Change, problem: Option<&Problem>) {
         match (problem, change.action) {
             (Some(Problem::Kept(_)), _) => self.kept += 1,
+            (Some(Problem::Added), _) => self.added += 1,
             (Some(Problem::Contents(_)), _) => self.lost += 1,
             (Some(Problem::Failed(_)), _) => self.failed += 1,
             (_, Action::Restore | Action::Replace) => {
@@ -197,6 +220,13 @@ impl Report {
                 "`--accept-newer-objects` copies `replaced` files, which may have wrong contents"
             ]))
     }
+}
+
+fn too_many_names() -> Failure {
+    let what = format!("more than {MAX_NAMES} names were changed");
+    Failure::new(Code::BadArguments, what)
+        .effect("nothing was changed")
+        .action("undo it for one subfolder at a time")
 }
 
 /// `path`: in the volume.

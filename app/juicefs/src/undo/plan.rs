@@ -252,6 +252,9 @@ pub(super) struct Plan {
     /// The live inodes that get a lost name although they were changed after the burst. It does not explain their change times.
     #[serde(default)]
     pub changed_later: BTreeSet<u64>,
+    /// It was made with [`Mode::KeepAdded`](super::Mode::KeepAdded).
+    #[serde(default)]
+    pub keeps_added: bool,
 }
 
 impl Plan {
@@ -321,6 +324,8 @@ impl Change {
 pub enum Problem {
     /// Later work is in the way. The text says which.
     Kept(&'static str),
+    /// It was added around the time of the burst, and may be valid work.
+    Added,
     /// The contents are not in the bucket.
     Contents(State),
     /// Reading or writing failed.

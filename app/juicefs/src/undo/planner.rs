@@ -62,6 +62,12 @@ impl History {
         self.returned.get(&inode).is_some_and(|it| it.at == at)
     }
 
+    /// The live inode that an undo has restored for one of the archive as it was at `at`, and the latest change time that this explains.
+    pub fn copy_at(&self, inode: u64, at: Ts) -> Option<(u64, Time)> {
+        let copy = (self.returned.get(&inode)).filter(|it| it.at == at && it.inode != inode)?;
+        Some((copy.inode, *self.touched.get(&copy.inode)?))
+    }
+
     /// Whether nothing but undos has changed a live file since one of them placed or verified it.
     fn explains(&self, seen: &Seen) -> bool {
         let until = self.touched.get(&seen.stamp.inode);

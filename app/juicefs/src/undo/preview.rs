@@ -11,7 +11,7 @@ use pitr_volume::path::VolumePath;
 
 use super::changes::{Object, Version};
 use super::search::{self, Search};
-use super::{Request, archive};
+use super::{Mode, Request, archive};
 use crate::bursts;
 use crate::search::Archived;
 
@@ -75,8 +75,12 @@ pub async fn preview(request: &Request, volume: &str) -> Result<Preview, Failure
         interval: search::interval(request, end)?,
         paths: vec![request.path.to_string()],
     };
-    let choice = Box::pin(search.choose()).await?;
-    let target = search.target(&choice.burst);
+    let (target, doubts) = if request.mode == Mode::Exact {
+        (Box::pin(search.rollback(&[])).await?.0, Vec::new())
+    } else {
+        let choice = Box::pin(search.choose()).await?;
+        (search.target(&choice.burst), choice.warnings)
+    };
     let (log, warnings) = Box::pin(search.open_log(&target)).await?;
     let reading = Box::pin(async {
         let (paths, _) = bursts::stored_paths(&log, volume, slice::from_ref(&request.path)).await?;
@@ -89,7 +93,7 @@ pub async fn preview(request: &Request, volume: &str) -> Result<Preview, Failure
         period: target.period(),
         end,
         read_until: log.moments()[1],
-        warnings: [choice.warnings, warnings].concat(),
+        warnings: [doubts, warnings].concat(),
         files,
     })
 }

@@ -5,6 +5,7 @@ use std::io;
 
 use pitr_format::Ts;
 
+use super::Mode;
 use super::changes::Changes;
 use super::executor::{Outcome, change_times, execute};
 use super::journal::{DONE, PLAN, REVERT, REVERTED, Round, Summary, Target, Undo};
@@ -13,6 +14,7 @@ use super::mounted::Mounted;
 use super::plan::{Change, Plan, Problem, Task, Time};
 use super::planner::{History, Need, Planner, Returned, Staged};
 use super::schedule::schedule;
+use super::space::{self, Growth};
 
 /// The end of a round that was interrupted: it may have changed its files at any time.
 const UNFINISHED: Time = (i64::MAX, 0);
@@ -26,6 +28,7 @@ pub(super) struct Draft {
     pub plan: Plan,
     pub needs: Vec<Need>,
     pub problems: Vec<(Change, Problem)>,
+    pub growth: Growth,
     /// The mount has files as they were before the burst, so it is a view or a restored copy.
     pub shows_past: bool,
 }
@@ -85,10 +88,18 @@ fn add_returned(history: &mut History, plan: &Plan, summary: &Summary, at: Ts) {
 }
 
 /// Whether another round would get no further. Files that it has kept may have been changed by another undo since.
-pub(super) fn is_finished(mount: &Mounted, undos: &[Undo], undo: &Undo) -> io::Result<bool> {
+pub(super) fn is_finished(
+    mount: &Mounted,
+    undos: &[Undo],
+    undo: &Undo,
+    mode: Mode,
+) -> io::Result<bool> {
     let Some(last) = undo.rounds.last().filter(|_| undo.is_complete()) else {
         return Ok(false);
     };
+    if mode == Mode::Burst && undo.plan(last.number)?.keeps_added {
+        return Ok(false);
+    }
     let ended = undo.end_of(mount, last)?;
     let is_related =
         |it: &&Undo| it.number != undo.number && it.target().shares_inodes(undo.target());
@@ -116,6 +127,7 @@ pub(super) fn draft(
         plan: schedule(&planner, round, mount.places()),
         needs: planner.needs(),
         problems: planner.problems(),
+        growth: space::growth(&planner),
         shows_past: live.shows_past(changes),
     })
 }

@@ -59,6 +59,7 @@ pub(super) fn schedule(planner: &Planner<'_>, round: usize, places: Places) -> P
         places,
         unfinished: planner.unfinished(),
         changed_later: planner.changed_later(),
+        keeps_added: false,
     };
     for task in plan.stages.iter().flat_map(|stage| &stage.tasks) {
         if let Work::Move(steps) = &task.work {

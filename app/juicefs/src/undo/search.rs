@@ -10,8 +10,8 @@ use pitr_foundation::storage::quoted;
 use pitr_foundation::time::{self, Point};
 use pitr_timeline::{LogSource, Warning, When};
 
-use super::Request;
 use super::journal::{Target, Undo};
+use super::{Request, rollback};
 use crate::bursts::{self, Burst, Choice, Start};
 use crate::diff::Differences;
 use crate::search::Archived;
@@ -75,6 +75,7 @@ impl Search<'_> {
     pub fn candidates<'u>(&self, undos: &'u [Undo]) -> Vec<&'u Undo> {
         let mut found: Vec<_> = (undos.iter().rev())
             .filter(|undo| undo.target().has_any(&self.paths))
+            .filter(|undo| self.request.reverts || !undo.target().is_rollback)
             .filter(|undo| self.asked().is_none_or(|it| undo.target().overlaps(it)))
             .collect();
         if found.iter().any(|undo| self.is_exact(undo.target())) {
@@ -118,6 +119,7 @@ impl Search<'_> {
             // The undo of a later part, or of a burst within this one, leaves the first losses.
             let includes_beginning = old.period()[0] < burst.losses[0];
             old.overlaps(new.period)
+                && !old.is_rollback
                 && includes_beginning
                 && (!is_over || (is_asked && old.has_any(&self.paths)))
                 && (new.inodes.iter().all(|it| old.includes(it))
@@ -142,8 +144,50 @@ impl Search<'_> {
             description: burst.to_string(),
             may_continue: burst.may_continue,
             has_overwritten: counts.overwritten.files + counts.truncated.files > 0,
+            is_rollback: false,
             inodes: burst.inodes().to_vec(),
         }
+    }
+
+    /// Returns what [`Mode::Exact`](super::Mode::Exact) undoes, and the undo that continues: one that was interrupted, or has the same period.
+    pub async fn rollback(&self, undos: &[Undo]) -> Result<(Target, Option<Undo>), Failure> {
+        let [since, until] = self.interval.unwrap_or([Ts::ZERO, Ts::MAX]);
+        let period = [since, until.min(self.end)];
+        let is_continued = |undo: &&Undo| {
+            let old = undo.target();
+            let is_resumed = undo.is_interrupted() && self.request.until.is_none();
+            old.is_rollback
+                && old.has_any(&self.paths)
+                && (old.period() == period || (is_resumed && old.period()[0] == since))
+        };
+        if let Some(undo) = undos.iter().rev().find(is_continued) {
+            return Ok((undo.target().clone(), Some(undo.clone())));
+        }
+        if since >= period[1] {
+            let what = format!(
+                "the archive ends at {}, which is not after `--since`",
+                time::line(self.end)
+            );
+            return Err(Failure::new(Code::BadTime, what)
+                .effect("nothing was changed")
+                .action("specify an earlier time, or wait for the next flush of the log"));
+        }
+        let mut target = Target {
+            paths: self.paths.clone(),
+            period: period.map(Ts::get),
+            description: format!("every change in {}", self.request.path),
+            has_overwritten: true,
+            is_rollback: true,
+            ..Target::default()
+        };
+        let (log, _) = self.open_log(&target).await?;
+        let reading = Box::pin(async {
+            let typed = slice::from_ref(&self.request.path);
+            let (paths, _) = bursts::stored_paths(&log, &self.volume, typed).await?;
+            rollback::changed_inodes(&log, &self.volume, &paths, period).await
+        });
+        target.inodes = log.data().while_read(reading).await?;
+        Ok((target, None))
     }
 
     /// The arguments that select a burst.
@@ -203,7 +247,7 @@ impl Search<'_> {
         inodes: &BTreeSet<u64>,
     ) -> Result<Vec<Burst>, Failure> {
         let last = target.period()[1];
-        if inodes.is_empty() || last >= self.end {
+        if inodes.is_empty() || target.is_rollback || last >= self.end {
             return Ok(Vec::new());
         }
         let (mut found, _) = self.find([last, self.end]).await?;

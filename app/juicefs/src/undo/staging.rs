@@ -27,11 +27,14 @@ pub(super) fn is_copy(changes: &Changes, need: &Need) -> bool {
 
 /// Returns the items that an interrupted run has not copied. All names of an inode are copied together, so that they become links.
 pub(super) fn missing_copies(
-    dir: &Handle,
+    mount: &Mounted,
     changes: &Changes,
     needs: &[Need],
 ) -> io::Result<Vec<usize>> {
-    let present: HashMap<_, _> = dir.names()?.into_iter().collect();
+    let present: HashMap<_, _> = match mount.own_folder(&[STAGED.as_bytes()], false)? {
+        Some(dir) => dir.names()?.into_iter().collect(),
+        None => HashMap::new(),
+    };
     let mut by_object = HashMap::<usize, Vec<usize>>::new();
     for need in needs.iter().filter(|need| is_copy(changes, need)) {
         let items = by_object

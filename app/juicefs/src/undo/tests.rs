@@ -243,6 +243,7 @@ impl World {
                     has_other_changes: false,
                     changed: new.map(|it| it.changed),
                     outdated: None,
+                    deleted_intact: None,
                 });
             }
         }
@@ -285,7 +286,7 @@ impl World {
         let mut draft = rounds::draft(&mount, &changes, &history, &staged, round)?;
         while !draft.needs.is_empty() {
             let dir = staging::folder(&mount)?;
-            let missing = staging::missing_copies(&dir, &changes, &draft.needs)?;
+            let missing = staging::missing_copies(&mount, &changes, &draft.needs)?;
             self.copy(&changes, &missing, &dir.local(), &mut staged);
             staging::complete(&mount, &changes, &draft.needs, &mut staged)?;
             draft = rounds::draft(&mount, &changes, &history, &staged, round)?;
@@ -595,6 +596,32 @@ fn an_undo_that_is_killed_at_any_step_is_resumed_or_reverted() {
                 other.assert_is(&other.after, &format!("reverted after {steps} steps"));
             }
         }
+    }
+}
+
+#[test]
+fn a_journal_without_the_members_of_later_releases_is_resumed_and_reverted() {
+    for steps in 3.. {
+        let world = World::with(
+            "write a; write b; write c",
+            "rm a; write b; mv c d; write e",
+        );
+        if world.try_undo(steps).is_ok() {
+            assert!(steps > 3);
+            break;
+        }
+        for (name, member) in [("undo.json", "is_rollback"), ("1.plan", "keeps_added")] {
+            let path = world.local(&format!("{UNDO_FOLDER}/1/{name}"));
+            if let Ok(text) = fs::read_to_string(&path) {
+                let released = text.replace(&format!(r#","{member}":false"#), "");
+                assert_ne!(released, text);
+                fs::write(path, released).unwrap();
+            }
+        }
+        assert_eq!(world.undo(), Problems::new(), "step {steps}");
+        world.assert_is(&world.before, &format!("resumed after {steps} steps"));
+        assert_eq!(world.revert(), [""; 0], "step {steps}");
+        world.assert_is(&world.after, &format!("reverted after {steps} steps"));
     }
 }
 

@@ -75,9 +75,7 @@ impl Statement {
             decoder.primary_key()
         };
         let names = handle.iter().map(|at| name_of(&decoder.columns()[*at]));
-        let literals = handle
-            .iter()
-            .map(|at| key_literal(target, *at, &row[*at]));
+        let literals = handle.iter().map(|at| key_literal(target, *at, &row[*at]));
         Ok(Statement {
             shape: Shape {
                 verb,

@@ -157,7 +157,7 @@ fn rows_in(dir: &Path, format: Format) -> Option<Rows> {
     for text in (0..u32::MAX).map_while(|number| fs::read_to_string(path(number)).ok()) {
         let is_row = |line: &&str| match format {
             Format::Sql => line.starts_with('('),
-            Format::Csv => *line != r#""id","note""#,
+            Format::Csv | Format::Rfc4180 => *line != r#""id","note""#,
         };
         for line in text.lines().filter(is_row) {
             let (id, note) = line.trim_matches(['(', ')', ',', ';']).split_once(',')?;

@@ -1,5 +1,7 @@
 //! Asks the product for the bursts of the volume and for what an undo would take back, and compares the answers with the model.
 
+use std::collections::BTreeSet;
+
 use pitr_failure::Failure;
 use pitr_format::Ts;
 use pitr_foundation::juicefs::range_of;
@@ -85,6 +87,9 @@ impl World {
     }
 
     pub(crate) async fn read_volume(&self, query: Query) -> Result<Reply, Violation> {
+        if matches!(query, Query::Undo(UndoTimes::OfAccident)) {
+            Box::pin(self.check_rollback()).await?;
+        }
         let answer = match query {
             Query::Bursts => match Box::pin(self.list_bursts()).await {
                 Ok((found, start, end)) => Ok(self.judge_bursts(&found, start, end)?),
@@ -154,13 +159,55 @@ impl World {
                 tsos(first.at.prev(), last.at)
             }
         };
-        let request = undo::Request {
+        let request = self.undo_request(since, until, undo::Mode::Burst).await?;
+        Box::pin(undo::preview(&request, VOLUME)).await.map(Some)
+    }
+
+    /// `--exact` takes back the accident and the later work, up to the end of the archive, or it refuses.
+    async fn check_rollback(&self) -> Result<(), Violation> {
+        let volume = &self.model.volume;
+        let Some(since) = volume.accident.first().map(|edit| edit.at.prev()) else {
+            return Ok(());
+        };
+        let previewing = async {
+            let start = Some(Point::Tso(since));
+            let request = self.undo_request(start, None, undo::Mode::Exact).await?;
+            Box::pin(undo::preview(&request, VOLUME)).await
+        };
+        let found = match previewing.await {
+            Ok(found) => found,
+            Err(failure) => return require_cause(&failure),
+        };
+        self.check_end_of_search(found.end)?;
+        let period = [since, found.end];
+        let edits = volume.events().map(|it| within(it, period)).concat();
+        let inodes = BTreeSet::from_iter(edits.iter().map(|edit| edit.inode));
+        let affected = |inode| volume.affected(inode, [since, found.end, found.end]);
+        let expected: Vec<_> = inodes.into_iter().map(affected).collect();
+        let mut files = found.files.clone();
+        files.retain(|file| FILES.contains(&file.inode));
+        if found.period == period && files == expected {
+            return Ok(());
+        }
+        Invariant::RightOrRefused.violated(format!(
+            "a rollback of {period:?} should have {expected:?}: {found:?}"
+        ))
+    }
+
+    async fn undo_request(
+        &self,
+        since: Option<Point>,
+        until: Option<Point>,
+        mode: undo::Mode,
+    ) -> Result<undo::Request, Failure> {
+        Ok(undo::Request {
             source: LogSource::whole(self.timeline(self.shared()).await?),
             options: self.volume_options(),
             volume: Some(VOLUME.to_owned()),
             path: folder(),
             since,
             until,
+            mode,
             mount: None,
             reverts: false,
             applies: false,
@@ -171,8 +218,7 @@ impl World {
             },
             juicefs: Default::default(),
             threads: 1,
-        };
-        Box::pin(undo::preview(&request, VOLUME)).await.map(Some)
+        })
     }
 
     /// The bursts are exactly the model's events in the searched period, and one that began earlier is marked.

@@ -1,5 +1,7 @@
 //! The course of one command.
 
+mod additions;
+mod limits;
 mod locking;
 mod preparation;
 mod presentation;
@@ -23,6 +25,7 @@ use pitr_operations::past::Access;
 use pitr_timeline::{KeySelection, LogSource, When};
 use pitr_volume::path::VolumePath;
 
+use self::additions::Covered;
 use self::presentation::spellings;
 use super::changes::Changes;
 use super::discovery::{self, Found};
@@ -33,7 +36,7 @@ use super::plan::{Plan, Problem};
 use super::planner::{History, Staged};
 use super::rounds::{self, Draft, Results};
 use super::search::{self, Search};
-use super::{Event, Report, Request, Status, Tally, archive, cannot_write, staging};
+use super::{Event, Mode, Report, Request, Status, Tally, archive, cannot_write, staging};
 use crate::bursts;
 use crate::contents::check::State;
 use crate::diff::Differences;
@@ -91,6 +94,7 @@ pub async fn run(request: &Request, events: &dyn Fn(Event<'_>)) -> Result<Report
         tally: Tally::default(),
         named: HashSet::new(),
         kept: BTreeSet::new(),
+        covered: Covered::default(),
         spellings: HashMap::new(),
     };
     let result = Box::pin(run.run()).await;
@@ -118,6 +122,7 @@ struct Run<'a> {
     named: HashSet<String>,
     /// The inodes that are not undone, if later work is in the way of any.
     kept: BTreeSet<u64>,
+    covered: Covered,
     /// The texts of the paths that would otherwise look like other ones.
     spellings: HashMap<String, String>,
 }
@@ -137,8 +142,13 @@ impl Run<'_> {
         }
         let (target, earlier) = Box::pin(self.select()).await?;
         let [first, last] = [target.period()[0].next(), target.period()[1]].map(time::line);
+        let subject = if target.is_rollback {
+            "period"
+        } else {
+            "burst"
+        };
         self.note(&format!(
-            "the burst from {first} to {last}: {}",
+            "the {subject} from {first} to {last}: {}",
             target.description
         ));
         let arguments = self.search.arguments(target.period());
@@ -151,8 +161,9 @@ impl Run<'_> {
         }
         let mut undo = earlier.filter(|undo| !undo.is_reverting());
         if let Some(undo) = &mut undo {
-            let (undos, known) = (self.undos.clone(), undo.clone());
-            let is_finished = move |mount: &Mounted| rounds::is_finished(mount, &undos, &known);
+            let (undos, known, mode) = (self.undos.clone(), undo.clone(), self.request.mode);
+            let is_finished =
+                move |mount: &Mounted| rounds::is_finished(mount, &undos, &known, mode);
             if self.blocking(is_finished).await? {
                 return Ok(self.report(&target, Some(&*undo), Status::AlreadyDone));
             }
@@ -166,8 +177,9 @@ impl Run<'_> {
         }
         let log = Box::pin(self.open_log(&target)).await?;
         let undoing = Box::pin(self.undo(&log, &target, undo));
-        let report = log.data().while_read(undoing).await?;
+        let mut report = log.data().while_read(undoing).await?;
         drop(log);
+        report.tally.added = Box::pin(self.list_additions(&target)).await;
         Box::pin(self.name_later_bursts(&target)).await;
         Ok(report)
     }
@@ -187,8 +199,9 @@ impl Run<'_> {
         target: &Target,
         mut undo: Option<Undo>,
     ) -> Result<Report, Failure> {
-        let history = Arc::new(self.history(target, undo.as_ref()).await?);
-        let changes = Arc::new(self.read_changes(log, target, &history).await?);
+        let mut history = self.history(target, undo.as_ref()).await?;
+        let changes = Arc::new(self.read_changes(log, target, &mut history).await?);
+        let history = Arc::new(history);
         self.spellings = spellings(log, &self.search.volume, &changes).await?;
         if self.request.applies && undo.is_none() {
             undo = Some(self.create(target).await?);
@@ -196,6 +209,8 @@ impl Run<'_> {
         let round = undo.as_ref().map_or(0, |undo| undo.rounds.len()) + 1;
         let mut staged = Staged::new();
         let mut draft = self.draft(&changes, &history, &staged, round).await?;
+        Box::pin(self.check_space(log, &changes, &draft, undo.as_ref())).await?;
+        self.name_lost_quotas(log, &changes).await?;
         let Some(mut undo) = undo.clone().filter(|_| self.request.applies) else {
             let needs = draft
                 .needs
@@ -226,6 +241,7 @@ impl Run<'_> {
         }
         drop((changes, history, staged));
         self.show_problems(&draft);
+        draft.plan.keeps_added = self.request.mode == Mode::KeepAdded;
         let names = count(&draft.plan);
         let apply = move |mount: &Mounted, undo: &mut Undo| rounds::apply(mount, undo, &draft);
         let results = self.execute(&mut undo, names, apply).await?;
@@ -234,10 +250,10 @@ impl Run<'_> {
     }
 
     async fn read_changes(
-        &self,
+        &mut self,
         log: &Differences,
         target: &Target,
-        history: &History,
+        history: &mut History,
     ) -> Result<Changes, Failure> {
         let (volume, typed) = (&self.search.volume, slice::from_ref(&self.request.path));
         let (paths, notes) = Box::pin(bursts::stored_paths(log, volume, typed)).await?;
@@ -246,11 +262,24 @@ impl Run<'_> {
         }
         let read = |until: Ts| Box::pin(archive::read(log, volume, target, &paths, until));
         let (mut changes, transient) = read(Ts::MAX).await?;
+        if target.is_rollback {
+            // Its period includes what other undos did. What they restored is right if it had not changed since the start.
+            let mut copies = HashMap::new();
+            for at in history.returned_to() {
+                let (earlier, _) = read(at).await?;
+                let unchanged = earlier.objects.iter().filter(|it| it.outdated.is_none());
+                copies.extend(
+                    unchanged.filter_map(|it| Some((it.inode, history.copy_at(it.inode, at)?))),
+                );
+            }
+            history.returned.clear();
+            changes = changes.without_copies(&copies);
+        }
         for at in history.returned_to() {
             let (earlier, _) = read(at).await?;
             changes = changes.rewind(earlier, |inode| history.is_returned_to(inode, at));
         }
-        if transient > 0 {
+        if transient > 0 && !target.is_rollback {
             let (since, volume) = (target.period()[0], quoted(volume));
             self.warn(&advice![
                 "names that were both created and deleted during the burst are not restored ({transient}). ",
@@ -258,6 +287,14 @@ impl Run<'_> {
                 " lists them"
             ]);
         }
+        if self.request.mode == Mode::KeepAdded {
+            changes.keep_added();
+        }
+        let names = (changes.items.iter()).flat_map(|item| item.from.iter().chain(&item.to));
+        self.covered = Covered {
+            paths: names.map(|name| name.path.clone()).collect(),
+            tops: paths,
+        };
         Ok(changes)
     }
 

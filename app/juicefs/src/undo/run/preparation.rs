@@ -1,5 +1,6 @@
 //! Checks the contents that a plan needs, and stages what it restores.
 
+use std::collections::HashSet;
 use std::sync::Arc;
 
 use pitr_failure::{Failure, advice, command};
@@ -13,7 +14,7 @@ use crate::undo::contents::Copies;
 use crate::undo::journal::{Target, Undo};
 use crate::undo::plan::{Change, Problem};
 use crate::undo::planner::{Need, Staged};
-use crate::undo::{Event, Tally, staging};
+use crate::undo::{Event, Tally, staging, trash};
 
 impl Run<'_> {
     fn missing_change(&self, changes: &Changes, item: usize) -> Change {
@@ -73,27 +74,35 @@ impl Run<'_> {
         mut staged: Staged,
     ) -> Result<Staged, Failure> {
         let (shared, wanted) = (changes.clone(), needs.clone());
-        let (dir, items) = self
+        let (dir, mut items) = self
             .blocking(move |mount| {
-                let dir = staging::folder(mount)?;
-                let items = staging::missing_copies(&dir, &shared, &wanted)?;
-                Ok((dir, items))
+                let items = staging::missing_copies(mount, &shared, &wanted)?;
+                Ok((staging::folder(mount)?, items))
             })
             .await?;
         let (mut copied, mut unusable) = (Tally::default(), Vec::new());
-        if let Some(copies) = self.check(log, changes, items).await? {
+        if let Some(mut copies) = self.check(log, changes, items.clone()).await? {
             unusable = copies.unusable();
             self.name_missing(undo.target(), changes, &unusable);
-            let to = (&*dir, undo.identity.reader.as_str());
-            let copying = copies.copy(
-                self.request,
-                changes,
-                to,
-                &mut staged,
-                &mut copied,
-                self.events,
-            );
-            Box::pin(copying).await?;
+            // A file in the trash is unreadable too if its objects are not in the bucket.
+            let missing: HashSet<_> = unusable.iter().map(|(item, _)| *item).collect();
+            items.retain(|item| !missing.contains(item));
+            let (shared, target) = (changes.clone(), dir.clone());
+            let taken = self
+                .blocking(move |mount| trash::take(mount, &target, &shared, &items))
+                .await?;
+            if copies.omit(&taken) {
+                let to = (&*dir, undo.identity.reader.as_str());
+                let copying = copies.copy(
+                    self.request,
+                    changes,
+                    to,
+                    &mut staged,
+                    &mut copied,
+                    self.events,
+                );
+                Box::pin(copying).await?;
+            }
         }
         let paths: Vec<_> = (unusable.iter())
             .map(|it| self.missing_change(changes, it.0).path)

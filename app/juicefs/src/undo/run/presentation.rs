@@ -55,7 +55,7 @@ impl Run<'_> {
         }
         sorted.sort_by_key(|(_, problem)| match problem {
             Problem::Unreadable => 0,
-            Problem::Kept(_) => 1,
+            Problem::Kept(_) | Problem::Added => 1,
             Problem::Contents(_) | Problem::Failed(_) => 2,
         });
         for (change, problem) in sorted {

@@ -5,6 +5,7 @@ use pitr_foundation::time;
 
 use super::Run;
 use crate::bursts::Choice;
+use crate::undo::Mode;
 use crate::undo::journal::{Target, Undo};
 
 /// The later bursts that are named.
@@ -14,6 +15,9 @@ impl Run<'_> {
     /// Returns the burst, and the latest undo of it.
     pub(super) async fn select(&self) -> Result<(Target, Option<Undo>), Failure> {
         let (search, undos) = (&self.search, &self.undos);
+        if self.request.mode == Mode::Exact {
+            return Box::pin(search.rollback(undos)).await;
+        }
         let earlier = match search.obvious(undos) {
             Some(undo) => undo,
             None => match search.choose().await {

@@ -1,0 +1,106 @@
+//! Compares what a plan adds with the free space of the volume and with the quotas of its folders.
+
+use std::collections::{HashMap, HashSet};
+use std::io;
+
+use pitr_failure::{Code, Failure};
+use pitr_foundation::size;
+use pitr_volume::quota::{Quota, Usage};
+
+use super::changes::Changes;
+use super::mounted::{Handle, Mounted};
+use super::planner::Planner;
+
+/// By how much a plan changes the usage of each live folder, with everything below it.
+pub(super) type Growth = HashMap<u64, Usage>;
+
+/// A folder that is renamed counts without its contents, which are not known.
+pub(super) fn growth(planner: &Planner<'_>) -> Growth {
+    let mut direct = Growth::new();
+    for own in planner.moves.iter().filter(|it| it.is_active()) {
+        for (slot, sign) in [(&own.from, -1), (&own.to, 1)] {
+            if let Some(slot) = slot {
+                let usage = direct.entry(slot.folder).or_default();
+                usage.add(Usage::of_file(own.stamp.length), sign);
+            }
+        }
+    }
+    let mut growth = Growth::new();
+    for (folder, usage) in direct {
+        for above in planner.ancestors(folder) {
+            growth.entry(above).or_default().add(usage, 1);
+        }
+    }
+    growth
+}
+
+/// The usage of the copies of these items. The names of one file share a copy.
+pub(super) fn of_copies(changes: &Changes, items: impl Iterator<Item = usize>) -> Usage {
+    let objects: HashSet<_> = items.map(|item| changes.items[item].object).collect();
+    let mut usage = Usage::default();
+    for before in objects.iter().flat_map(|it| &changes.objects[*it].before) {
+        usage.add(Usage::of_file(before.stamp.length), 1);
+    }
+    usage
+}
+
+/// Returns why a plan does not fit. `home`: the folder that gets the `copies`. `quotas`: each with its folder, and the growth of that.
+pub(super) fn shortage(
+    mount: &Mounted,
+    home: &Handle,
+    copies: Usage,
+    quotas: &[(u64, Quota, Usage)],
+) -> io::Result<Option<Failure>> {
+    let [_, free] = used_and_free(home)?;
+    if let Some(excess) = excess(copies, free) {
+        let trash = match mount.user {
+            0 => "",
+            _ => ". Root needs no space for files that are still in the trash",
+        };
+        let failure = Failure::new(Code::VolumeFull, format!("the copies need {excess}"));
+        return Ok(Some(failure.at(home.path.to_string()).action(format!(
+            "free up space or raise the limit (`juicefs config --capacity --inodes`, or `juicefs quota set`), and run the command again{trash}"
+        ))));
+    }
+    for (inode, quota, growth) in quotas {
+        // What is staged or moved aside stays within the quota of a folder above `home`, and its free space includes that quota.
+        let is_outside = |it: &Handle| !home.path.names().starts_with(&it.path.names());
+        let Some(folder) = mount.folder(*inode)?.filter(|it| is_outside(it)) else {
+            continue;
+        };
+        // A client stores its usage only every few seconds, and until it has loaded a new quota, it reports the usage of the volume.
+        let [used, _] = used_and_free(&folder)?;
+        if let Some(excess) = excess(*growth, quota.free(quota.used.least(used))) {
+            let what = format!("under its quota, the restored files need {excess}");
+            let failure = Failure::new(Code::VolumeFull, what).at(folder.path.to_string());
+            return Ok(Some(failure.action(
+                "free up space in that folder or raise its quota with `juicefs quota set`, wait a few seconds for the mount to notice, and run the command again",
+            )));
+        }
+    }
+    Ok(None)
+}
+
+/// In a folder with a quota, JuiceFS reports the figures of that.
+fn used_and_free(folder: &Handle) -> io::Result<[Usage; 2]> {
+    let stat = rustix::fs::statvfs(folder.local())?;
+    let signed = |count: u64| i64::try_from(count).unwrap_or(i64::MAX);
+    let usage = |blocks: u64, inodes: u64| Usage {
+        bytes: signed(blocks.saturating_mul(stat.f_frsize)),
+        inodes: signed(inodes),
+    };
+    let used = usage(
+        stat.f_blocks.saturating_sub(stat.f_bavail),
+        stat.f_files.saturating_sub(stat.f_ffree),
+    );
+    Ok([used, usage(stat.f_bavail, stat.f_ffree)])
+}
+
+fn excess(needed: Usage, free: Usage) -> Option<String> {
+    if needed.bytes > free.bytes {
+        let [needed, free] = [needed, free].map(|it| size::bytes(it.bytes.unsigned_abs()));
+        return Some(format!("{needed}, but {free} is free"));
+    }
+    (needed.inodes > free.inodes)
+        .then(|| format!("{} inodes, but {} are free", needed.inodes, free.inodes))
+}
