@@ -59,6 +59,7 @@ impl Rig {
             .await
             .unwrap();
         let shared = Arc::new(Leadership {
+            has_seen_removal: Default::default(),
             began: Instant::now(),
             pd,
             etcd,
