@@ -22,7 +22,7 @@ Module = tuple[str, ...]
 # it, and whoever improves a file records the new number.
 HABITS = {
     "`match` on one boolean; use `if`": (r"\bmatch\b[^{;]*\{\s*(?:true|false) =>", 104),
-    "a statement split in two (`let x = f(); let x = x.g();`)": (r"\blet (?:mut )?(\w+) = [^;]*;\s*\n\s*let (?:mut )?\1 = \1\b", 89),
+    "a statement split in two (`let x = f(); let x = x.g();`)": (r"\blet (?:mut )?(\w+) = [^;]*;\s*\n\s*let (?:mut )?\1 = \1\b", 88),
     "a constant that does not name its subject": (r"\bconst (?:LOOK|PATIENCE|AT_A_TIME|LONG|GONE|SOON|SILENCE|CALL|EVERY|BEAT|LEAVE):", 30),
     "a name from the list of words to avoid": (
         r"\b(?:fn|struct|enum|let|type) (?:mut )?(?:how_far|goes_on|told|tells|stands|beside|patience|Told|Taking|What|Looked|Standing|Heard)\b",

@@ -154,7 +154,7 @@ pub(super) struct Total {
     without_attributes: u64,
     /// Names that were left as they are because of later work.
     kept: u64,
-    /// Names that were added around the time of the burst, and stay. The first 1,000 have a line.
+    /// Names that were added around the time of the burst, and stay. With many other changes, only 1,000 have a line.
     added: u64,
     /// Names that were not undone for another reason.
     missing: u64,

@@ -164,6 +164,40 @@ class AddedFiles(AccidentTest):
         self.user.run(undo.replace(" --keep-added", ""))
         self.assert_tree(before)
 
+    def test_earlier_backups_stay_and_writes_before_a_deletion_come_back_or_are_named(self) -> None:
+        self.start(self.addCleanup, ROOT_USER)
+        each = f"cd {self.root}/data; for name in 1.csv 2.csv 3.csv; do"
+        for command in f"mkdir {self.root}/data; {each} echo one >$name; done", f"{each} cp $name $name.bak; done", f"{each} echo two >>$name; done":
+            self.user.run(command)
+            self.volume.pause(900)
+        before = read_tree(self.root)
+        self.user.run(f"cd {self.root}/data; rm 1.csv 2.csv; echo three >>3.csv; rm 3.csv")
+        self.settle()
+        done = self.user.run(f"tikv-pitr volumes undo /data --yes {self.archive}")
+        self.assert_tree(before)
+        self.assertEqual(listed(done.stdout, "added"), {path for path in before if path.endswith(b".bak")})
+        self.user.run(printed_command(done.stderr, "recover"))
+        self.assertEqual((self.user.home / "DIR/3.csv").read_text(), "one\ntwo\nthree\n")
+
+    def test_what_changes_after_the_plan_of_a_rollback_is_listed(self) -> None:
+        self.start(self.addCleanup, ROOT_USER)
+        self.user.run(f"cd {self.root}; mkdir -p site/inner stage; for name in a b c; do echo $name >site/$name; done; touch stage/new")
+        since = self.volume.logged()
+        self.volume.pause()
+        self.user.run(f"rm {self.root}/site/a")
+        self.settle()
+        plan = self.user.run(f"tikv-pitr volumes undo /site --since {since} --exact {self.archive}")
+        self.volume.pause(120)
+        self.user.run(f"cd {self.root}/site; rm b; echo more >>c; mv ../stage/new .")
+        self.settle()
+        done = self.user.run(printed_command(plan.stderr, "--yes"))
+        self.assertEqual([listed(done.stdout, state) for state in ("restore", "kept", "added")], [{b"/site/a"}, {b"/site/b", b"/site/c"}, {b"/site/new"}])
+
+        self.user.run(f"cd {self.root}; rm -r site; mv stage site; mkdir site/inner")
+        self.settle()
+        refused = self.user.run(f"tikv-pitr volumes undo /site/inner --since {since} --exact --yes {self.archive}", ends=(2,))
+        self.assertIn("/stage has since been renamed to /site", refused.stderr)
+
     def test_a_folder_becomes_exactly_as_it_was_after_any_work(self) -> None:
         for seed in range(FIRST, END + 1):
             with self.subTest(seed=seed), contextlib.ExitStack() as cleanups:

@@ -28,6 +28,9 @@ ACCIDENTS = (
     (f"DELETE FROM {PARENT} WHERE id > 4",),
     (f"UPDATE {PARENT} SET paid = paid + INTERVAL 5 HOUR", f"DELETE FROM {CHILD} WHERE id % 2"),
     (f"DELETE FROM {PARENT} WHERE id % 5 = 0", f"UPDATE {PARENT} SET id = id + 1000, value = 0 WHERE id % 2"),
+    (f"UPDATE {PARENT} SET id = id + 1000, value = value + 1",),
+    (f"UPDATE {PARENT} SET id = id + 1, value = 0 ORDER BY id DESC",),
+    (f"DELETE FROM {PARENT} WHERE id % 5 = 0", f"UPDATE {PARENT} SET id = id + 1000, value = value + 1 WHERE id % 2"),
 )
 
 
@@ -141,6 +144,15 @@ class BusyRows(unittest.TestCase):
         for seed in seeds():
             with self.subTest(seed=seed):
                 self.check_seed(seed)
+
+    def test_only_deletions_duplicates_no_row_that_was_moved_and_changed(self) -> None:
+        self.fill()
+        old = self.mirror.rows
+        commit, wrong = self.mirror.run(*ACCIDENTS[-1]), self.mirror.rows
+        self.undo(commit, ["--only", "deletions"])
+        run_undo(self.file, self.port)
+        self.mirror.publish()
+        self.assertEqual(self.mirror.rows, old | wrong)
 
     def test_a_generated_day_survives_an_export_in_each_format_and_zone(self) -> None:
         self.fill()

@@ -47,6 +47,8 @@ pub struct Burst {
     pub(super) is_temporary: bool,
     /// Only the name of a folder suggests that it is ordinary work, and people have their own files in `tmp` or `build` too.
     pub(super) is_routine_by_folder: bool,
+    /// When the first file was created that may be the copy of a lost one, but is not clearly a part of the burst.
+    pub(crate) earlier_copy: Option<Ts>,
     /// Sorted.
     pub(super) inodes: Vec<u64>,
     /// Of each loss, ascending.

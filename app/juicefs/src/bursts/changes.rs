@@ -69,6 +69,8 @@ pub(super) struct Loss {
     pub place: usize,
     /// The link of the file that took its place.
     pub substitute: Option<usize>,
+    /// When a file was created that has its name and a suffix, but is too old to be a clear substitute.
+    pub earlier_copy: Option<Ts>,
     pub harm: Harm,
     pub pattern: Pattern,
     pub hint: Hint,
@@ -154,6 +156,7 @@ impl<'a> Changes<'a> {
             let loss = changes.loss_of_edit(edit);
             changes.losses.extend(loss);
         }
+        changes.ignore_earlier_copies();
         changes.ignore_rare_suffixes();
         changes.losses.sort_unstable_by_key(|it| (it.at, it.link));
         changes.additions.sort_unstable_by_key(|it| it.at);
@@ -295,6 +298,7 @@ impl<'a> Changes<'a> {
             link,
             place,
             substitute: None,
+            earlier_copy: None,
             harm: Harm::Deleted,
             pattern: Pattern::Deleted,
             hint,
@@ -429,7 +433,39 @@ impl<'a> Changes<'a> {
         *self.suffixes.entry(suffix).or_insert(next)
     }
 
-    /// A rare suffix may be random. A file with one that was not written just before the deletion is somebody's backup.
+    /// A file with a suffix may be a backup, a checksum or other valid work. It is a substitute only if there was no pause from its
+    /// creation to the deletion, in which neither such a file was written nor an original deleted.
+    fn ignore_earlier_copies(&mut self) {
+        let activity = self.activity;
+        let copy_of = |loss: &Loss| {
+            let is_converted = matches!(loss.pattern, Pattern::Converted(_));
+            Some(activity.time_of_addition(loss.substitute.filter(|_| is_converted)?))
+        };
+        let mut runs = Vec::new();
+        for loss in &self.losses {
+            let spans = copy_of(loss)
+                .into_iter()
+                .flat_map(|copy| [copy, [loss.at; 2]]);
+            runs.extend(spans.map(|[began, ended]| (loss.pattern, began, ended)));
+        }
+        runs.sort_unstable();
+        runs.dedup_by(|next, run| {
+            let continues = next.0 == run.0 && follows(run.2, next.1);
+            if continues {
+                run.2 = run.2.max(next.2);
+            }
+            continues
+        });
+        for loss in &mut self.losses {
+            let run_at = |at: Ts| runs.partition_point(|run| (run.0, run.1) <= (loss.pattern, at));
+            if let Some([began, _]) = copy_of(loss).filter(|it| run_at(it[0]) != run_at(loss.at)) {
+                (loss.substitute, loss.earlier_copy) = (None, Some(began));
+                (loss.began, loss.ended) = (loss.at, loss.at);
+            }
+        }
+    }
+
+    /// A rare suffix may be random.
     fn ignore_rare_suffixes(&mut self) {
         let mut counts = HashMap::<Pattern, usize>::new();
         for loss in self.losses.iter().filter(|it| it.pattern.is_distinctive()) {
@@ -442,15 +478,11 @@ impl<'a> Changes<'a> {
             {
                 continue;
             }
-            if loss.harm == Harm::Renamed {
-                loss.pattern = Pattern::Renamed;
-                continue;
-            }
-            loss.pattern = Pattern::Deleted;
-            let written = loss.substitute.map(|it| self.activity.time_of_addition(it));
-            if written.is_some_and(|[_, ended]| !follows(ended, loss.at)) {
-                (loss.substitute, loss.began) = (None, loss.at);
-            }
+            loss.pattern = if loss.harm == Harm::Renamed {
+                Pattern::Renamed
+            } else {
+                Pattern::Deleted
+            };
         }
     }
 }

@@ -269,6 +269,7 @@ fn describe(changes: &Changes<'_>, group: &[usize], class: Class, [from, to]: [T
         searched: searched_paths(changes, &losses),
         is_temporary: class == Class::Temporary,
         is_routine_by_folder: class == Class::InTemporaryFolder,
+        earlier_copy: losses.iter().filter_map(|loss| loss.earlier_copy).min(),
         inodes,
         times,
         harm: losses[losses.len() / 2].harm,

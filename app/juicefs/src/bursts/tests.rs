@@ -608,20 +608,41 @@ fn a_single_deletion_shortly_before_is_not_joined_but_reported() {
 }
 
 #[test]
-fn copies_with_unrelated_names_and_a_ransom_note_are_a_part_of_the_burst() {
+fn new_files_with_unrelated_names_are_no_part_of_the_burst() {
     let mut volume = Volume::with_photos(4, 12);
     volume.pause();
-    let bounds = volume.timed(|volume| {
-        for (number, path) in volume.list("/photos", FILE).iter().enumerate() {
-            volume.put(&format!("{}/{number}.enc", &path[..9]), 0o644);
-            volume.remove(path);
-        }
-        volume.put("/photos/HOW_TO_DECRYPT.txt", 0o644);
-    });
+    for (number, path) in volume.list("/photos", FILE).iter().enumerate() {
+        volume.put(&format!("{}/{number}.enc", &path[..9]), 0o644);
+        volume.remove(path);
+    }
+    volume.put("/photos/HOW_TO_DECRYPT.txt", 0o644);
     let choice = volume.choice("/");
-    assert_eq!([choice.burst.first, choice.burst.last], bounds);
-    assert_eq!(files(&choice.burst), [12, 0, 0, 0, 0, 13]);
+    assert_eq!(files(&choice.burst), [12, 0, 0, 0, 0, 0]);
     assert!(choice.warnings.is_empty(), "{choice:?}");
+}
+
+#[test]
+fn files_with_a_suffix_are_substitutes_only_without_a_pause_before_the_deletions() {
+    for (pause_ms, added) in [(0, 12), (900_000, 0)] {
+        let mut volume = Volume::with_photos(4, 12);
+        volume.wait(DAY_MS);
+        let photos = volume.list("/photos", FILE);
+        let [copied, _] = volume.timed(|volume| {
+            for path in &photos {
+                volume.put(&format!("{path}.xmp"), 0o644);
+            }
+        });
+        volume.wait(pause_ms);
+        let [deleted, _] = volume.timed(|volume| photos.iter().for_each(|it| volume.remove(it)));
+        let burst = volume.choice("/").burst;
+        assert_eq!(files(&burst), [12, 0, 0, 0, 0, added]);
+        let expected = if added == 0 {
+            (deleted, Some(copied))
+        } else {
+            (copied, None)
+        };
+        assert_eq!((burst.first, burst.earlier_copy), expected);
+    }
 }
 
 #[test]

@@ -59,6 +59,41 @@ pub(super) async fn attributes(
     Ok(parsed.collect())
 }
 
+/// Returns the files that a burst has deleted after they were written in its time, each with a time at which it had its last contents.
+pub(super) async fn late_writes(
+    data: &PastData,
+    volume: &str,
+    target: &Target,
+    changes: &Changes,
+) -> Result<Vec<(VolumePath, Ts)>, Failure> {
+    let deleted: Vec<_> = (changes.objects.iter())
+        .filter(|it| it.kind == Kind::File && it.after.is_none())
+        .filter_map(|it| it.before.as_ref())
+        .collect();
+    let mut found = Vec::new();
+    for page in deleted.chunks(INODES_PER_READ) {
+        let entry = |Slot { folder, name }: &Slot| keys::entry_key(volume, *folder, &name.0);
+        let entries = page
+            .iter()
+            .map(|it| (entry(&it.names[0].slot), target.period()[1]));
+        let times: Vec<_> = (data.get_many(entries.collect()).await?.into_iter())
+            .map(|deletion| deletion.map_or(target.period()[0], |it| it.committed.prev()))
+            .collect();
+        let key = |it: &&Version| keys::attributes_key(volume, it.stamp.inode);
+        let wanted = page.iter().map(key).zip(times.iter().copied());
+        let versions = data.get_many(wanted.collect()).await?;
+        for ((before, at), last) in page.iter().zip(times).zip(versions) {
+            let last = last.and_then(|it| Attributes::parse(&it.value?));
+            let stamp = (before.stamp.length, before.stamp.modified);
+            if last.is_some_and(|it| (it.length, time_of(it.modified)) != stamp) {
+                found.push((before.names[0].path.clone(), at));
+            }
+        }
+    }
+    found.sort();
+    Ok(found)
+}
+
 /// Some inodes at one point in time.
 struct Page {
     attributes: HashMap<u64, (Attributes, Time)>,

@@ -61,6 +61,9 @@ pub(super) struct Target {
     /// It is no burst, but every change of the period.
     #[serde(default)]
     pub is_rollback: bool,
+    /// The TSO from which added files are listed, if some may be earlier copies of the lost ones.
+    #[serde(default)]
+    pub added_since: Option<u64>,
     /// Sorted.
     pub inodes: Vec<u64>,
 }

@@ -59,8 +59,8 @@ use crate::contents::check::BucketOptions;
 pub const UNDO_FOLDER: &str = ".tikv-pitr-undo";
 /// The names of one undo. They are held in memory.
 pub const MAX_NAMES: usize = 1_000_000;
-/// The added names that one undo lists. It counts all of them.
-pub const MAX_LISTED_ADDITIONS: usize = 1_000;
+/// The changes besides its own that one undo lists. It counts all of them.
+pub const MAX_OTHER_CHANGES: usize = 1_000;
 
 /// Which changes are undone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

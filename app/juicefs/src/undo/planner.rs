@@ -20,6 +20,8 @@ pub(super) const OCCUPIED: &str = "another file has this name now";
 pub(super) const LATER: &str = "it is not a part of the burst";
 const LATER_INSIDE: &str = "it was changed after the burst, and moves with its folder";
 const RECREATED: &str = "the folder was created again, and gets the lost files";
+const LOOKS_RECOVERED: &str =
+    "a file with the same length and time has this name now; its contents were not compared";
 const FOLDER_GONE: &str = "its folder was deleted after the burst";
 const FOLDER_KEPT: &str = "its folder cannot be restored";
 const HAS_KEPT: &str = "the folder contains files that are kept";
@@ -443,7 +445,10 @@ impl<'a> Planner<'a> {
                         self.depend(occupant, position, Some(NOT_REPLACED));
                     }
                 } else if is_restore && seen.stamp == (Stamp { inode, ..stamp }) {
-                    // It was recovered in another way.
+                    // It was probably recovered in another way. But some tools give all files one modification time.
+                    if !stamp.is_folder && !self.history.explains(seen) {
+                        self.keep(Action::Restore, &live.path(&slot), LOOKS_RECOVERED);
+                    }
                     self.moves[position].state = Ok(false);
                 } else {
                     self.block(position, Problem::Kept(OCCUPIED));

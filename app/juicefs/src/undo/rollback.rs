@@ -60,18 +60,25 @@ impl<'a> Scope<'a> {
         Ok(false)
     }
 
-    /// A rollback changes nothing above its path, so it could not bring that path back.
-    async fn refuse_renamed_parents(&mut self, tree: &Tree<'_>) -> Result<(), Failure> {
-        for path in self.paths {
+    /// A rollback renames nothing above its path, so it could not bring that path back. `trees`: at the start and at the end.
+    async fn refuse_renamed_parents(&mut self, trees: [Tree<'_>; 2]) -> Result<(), Failure> {
+        let parents = self.paths.iter().flat_map(|path| {
             let names = path.names();
-            for depth in 1..names.len() {
-                let above = VolumePath::of_names(&names[..depth]);
+            (1..names.len()).map(move |depth| VolumePath::of_names(&names[..depth]))
+        });
+        for above in parents {
+            for (side, tree) in trees.iter().enumerate() {
                 let Some(folder) = tree.find(&above).await? else {
-                    break;
+                    continue;
                 };
-                let now = self.names[1].of_folder(folder.inode).await?;
-                if let Some(now) = now.filter(|now| *now != above) {
-                    let what = format!("{above} has since been renamed to {now}");
+                let other = self.names[1 - side].of_folder(folder.inode).await?;
+                if let Some(other) = other.filter(|other| *other != above) {
+                    let [old, new] = if side == 0 {
+                        [&above, &other]
+                    } else {
+                        [&other, &above]
+                    };
+                    let what = format!("{old} has since been renamed to {new}");
                     return Err(Failure::new(Code::BadArguments, what)
                         .effect("nothing was changed")
                         .action(format!("specify {above} as the path, or undo that rename first without `--exact`")));
@@ -90,8 +97,8 @@ pub(super) async fn changed_inodes(
     period: [Ts; 2],
 ) -> Result<Vec<u64>, Failure> {
     let mut scope = Scope::new(log, volume, paths, period);
-    let start = Tree::new(log.data(), volume, period[0]);
-    scope.refuse_renamed_parents(&start).await?;
+    let trees = period.map(|at| Tree::new(log.data(), volume, at));
+    scope.refuse_renamed_parents(trees).await?;
     let (mut scan, mut found) = (
         log.data().changes(log.changed_ranges(), period),
         BTreeSet::new(),

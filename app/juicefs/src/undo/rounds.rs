@@ -28,7 +28,7 @@ pub(super) struct Draft {
     pub plan: Plan,
     pub needs: Vec<Need>,
     pub problems: Vec<(Change, Problem)>,
-    pub growth: Growth,
+    pub growth: HashMap<u64, Growth>,
     /// The mount has files as they were before the burst, so it is a view or a restored copy.
     pub shows_past: bool,
 }

@@ -145,6 +145,7 @@ impl Search<'_> {
             may_continue: burst.may_continue,
             has_overwritten: counts.overwritten.files + counts.truncated.files > 0,
             is_rollback: false,
+            added_since: burst.earlier_copy.map(|at| at.prev().get()),
             inodes: burst.inodes().to_vec(),
         }
     }

@@ -7,31 +7,97 @@ use pitr_failure::{Code, Failure};
 use pitr_foundation::size;
 use pitr_volume::quota::{Quota, Usage};
 
+use super::MAX_NAMES;
 use super::changes::Changes;
 use super::mounted::{Handle, Mounted};
 use super::planner::Planner;
 
-/// By how much a plan changes the usage of each live folder, with everything below it.
-pub(super) type Growth = HashMap<u64, Usage>;
+/// The folders and records of an undo, and what its plan has for each name.
+const JOURNAL: Usage = Usage {
+    bytes: 64 << 10,
+    inodes: 16,
+};
+const JOURNAL_BYTES_PER_NAME: u64 = 1024;
 
-/// A folder that is renamed counts without its contents, which are not known.
-pub(super) fn growth(planner: &Planner<'_>) -> Growth {
-    let mut direct = Growth::new();
+/// What a plan adds to a live folder, with everything below it.
+#[derive(Clone, Default)]
+pub(super) struct Growth {
+    usage: Usage,
+    /// The folders that are renamed into it. Their contents are measured only if it has a quota.
+    folders: Vec<u64>,
+}
+
+impl Growth {
+    pub fn is_positive(&self) -> bool {
+        self.usage.bytes > 0 || self.usage.inodes > 0 || !self.folders.is_empty()
+    }
+
+    fn measure(&self, mount: &Mounted) -> io::Result<Usage> {
+        let mut usage = self.usage;
+        for inode in &self.folders {
+            // Without the permission, the rename is likely to fail anyway.
+            let _ = mount.folder(*inode)?.map(|top| {
+                mount.walk(top, MAX_NAMES, |_, _, seen| {
+                    usage.add(Usage::of_file(seen.stamp.length), 1);
+                    true
+                })
+            });
+        }
+        Ok(usage)
+    }
+}
+
+/// Folders are moved aside last, so they and their contents make no room.
+pub(super) fn growth(planner: &Planner<'_>) -> HashMap<u64, Growth> {
+    let (mut direct, mut growth) = (HashMap::<u64, Usage>::new(), HashMap::<u64, Growth>::new());
+    let is_aside = |folder: u64| {
+        planner
+            .active_folder(folder)
+            .is_some_and(|it| it.is_aside())
+    };
     for own in planner.moves.iter().filter(|it| it.is_active()) {
-        for (slot, sign) in [(&own.from, -1), (&own.to, 1)] {
-            if let Some(slot) = slot {
-                let usage = direct.entry(slot.folder).or_default();
+        let from = own.from.as_ref().map(|slot| slot.folder);
+        if own.is_aside() && (own.stamp.is_folder || from.is_some_and(is_aside)) {
+            continue;
+        }
+        for (folder, sign) in [(from, -1), (own.to.as_ref().map(|slot| slot.folder), 1)] {
+            if let Some(folder) = folder {
+                let usage = direct.entry(folder).or_default();
                 usage.add(Usage::of_file(own.stamp.length), sign);
             }
         }
+        if let Some((old, new)) = from.zip(own.new_parent()) {
+            let left = planner.ancestors(old);
+            for entered in planner
+                .ancestors(new)
+                .into_iter()
+                .filter(|it| !left.contains(it))
+            {
+                growth
+                    .entry(entered)
+                    .or_default()
+                    .folders
+                    .push(own.stamp.inode);
+            }
+        }
     }
-    let mut growth = Growth::new();
     for (folder, usage) in direct {
         for above in planner.ancestors(folder) {
-            growth.entry(above).or_default().add(usage, 1);
+            growth.entry(above).or_default().usage.add(usage, 1);
         }
     }
     growth
+}
+
+/// What an undo of so many names needs besides copies. `folders`: those that it creates again.
+pub(super) fn overhead(names: usize, folders: usize) -> Usage {
+    let mut usage = JOURNAL;
+    usage.add(Usage::of_file(names as u64 * JOURNAL_BYTES_PER_NAME), 1);
+    usage.add(
+        Usage::of_file(0),
+        i64::try_from(folders).unwrap_or(i64::MAX),
+    );
+    usage
 }
 
 /// The usage of the copies of these items. The names of one file share a copy.
@@ -44,12 +110,12 @@ pub(super) fn of_copies(changes: &Changes, items: impl Iterator<Item = usize>) -
     usage
 }
 
-/// Returns why a plan does not fit. `home`: the folder that gets the `copies`. `quotas`: each with its folder, and the growth of that.
+/// Returns why a plan does not fit. `home`: the folder that gets the `copies` and the journal. `quotas`: each with its folder, and the growth of that.
 pub(super) fn shortage(
     mount: &Mounted,
     home: &Handle,
     copies: Usage,
-    quotas: &[(u64, Quota, Usage)],
+    quotas: &[(u64, Quota, Growth)],
 ) -> io::Result<Option<Failure>> {
     let [_, free] = used_and_free(home)?;
     if let Some(excess) = excess(copies, free) {
@@ -57,7 +123,7 @@ pub(super) fn shortage(
             0 => "",
             _ => ". Root needs no space for files that are still in the trash",
         };
-        let failure = Failure::new(Code::VolumeFull, format!("the copies need {excess}"));
+        let failure = Failure::new(Code::VolumeFull, format!("the undo needs {excess}"));
         return Ok(Some(failure.at(home.path.to_string()).action(format!(
             "free up space or raise the limit (`juicefs config --capacity --inodes`, or `juicefs quota set`), and run the command again{trash}"
         ))));
@@ -70,7 +136,7 @@ pub(super) fn shortage(
         };
         // A client stores its usage only every few seconds, and until it has loaded a new quota, it reports the usage of the volume.
         let [used, _] = used_and_free(&folder)?;
-        if let Some(excess) = excess(*growth, quota.free(quota.used.least(used))) {
+        if let Some(excess) = excess(growth.measure(mount)?, quota.free(quota.used.least(used))) {
             let what = format!("under its quota, the restored files need {excess}");
             let failure = Failure::new(Code::VolumeFull, what).at(folder.path.to_string());
             return Ok(Some(failure.action(

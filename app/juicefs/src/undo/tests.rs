@@ -613,7 +613,8 @@ fn a_journal_without_the_members_of_later_releases_is_resumed_and_reverted() {
         for (name, member) in [("undo.json", "is_rollback"), ("1.plan", "keeps_added")] {
             let path = world.local(&format!("{UNDO_FOLDER}/1/{name}"));
             if let Ok(text) = fs::read_to_string(&path) {
-                let released = text.replace(&format!(r#","{member}":false"#), "");
+                let released = (text.replace(&format!(r#","{member}":false"#), ""))
+                    .replace(r#","added_since":null"#, "");
                 assert_ne!(released, text);
                 fs::write(path, released).unwrap();
             }

@@ -29,6 +29,7 @@ mod output_file;
 mod scope;
 mod script;
 mod selection;
+mod similarity;
 mod statements;
 mod target;
 mod unique_keys;

@@ -4,12 +4,11 @@
 //! as after `SET id = id + 1`, that key shows an update. Nothing records which halves belong together, so they are matched by content:
 //!
 //! 1. Rows whose other columns are all equal.
-//! 2. Of the remaining deletions and insertions, those that are equal in the columns which most of them have in common.
+//! 2. Of the remaining ones, those that are equal in the [columns that the statement has left](super::similarity). That is repeated,
+//!    because several statements may have left different ones.
 //! 3. If they have none in common but are equally many, all of them.
 //!
-//! Equal candidates are matched in the order of their keys. A false match only makes two rows share a conflict.
-
-use std::collections::HashMap;
+//! Equal candidates are matched in the order of their keys.
 
 use pitr_failure::Failure;
 use pitr_rows::sql::identifier;
@@ -18,59 +17,89 @@ use super::Scope;
 use super::edit::{Edit, Values};
 use super::journal::{Journal, MOVES};
 use super::order::{MAX_WAITING, too_many};
+use super::similarity::{Common, Comparison};
 use super::target::{Target, digest};
 use crate::changes::spill::{Entry, pack};
 
-/// The key of a row, and that to which its content went. The last byte says whether other rows had the same content.
-const SUCCESSORS: u8 = MOVES;
-/// The reverse.
-const PREDECESSORS: u8 = MOVES + 1;
-/// Each of these sections has the old rows, and the next one the new rows: by their fingerprint and their key.
-const BY_CONTENT: u8 = MOVES + 2;
-const BY_COMMON_COLUMNS: u8 = MOVES + 4;
+/// The rounds of step 2.
+const MAX_ROUNDS: u8 = 3;
+
+/// The sections of the journal for one round of matching.
+#[derive(Clone, Copy)]
+struct Round {
+    /// For the key of an old row, that to which its content went, and the reverse. The last byte says whether it is the only match.
+    matches: [u8; 2],
+    /// The old and the new rows, by their fingerprint and their key.
+    fingerprints: [u8; 2],
+}
+
+impl Round {
+    fn new(number: u8) -> Self {
+        let first = MOVES + 4 * number;
+        Round {
+            matches: [first, first + 1],
+            fingerprints: [first + 2, first + 3],
+        }
+    }
+}
+
+/// The sides of a match.
+const OLD: usize = 0;
+const NEW: usize = 1;
 
 /// The position of a table, a commit, and a [`digest`].
 const FINGERPRINT_BYTES: usize = 8 + 8 + 16;
-/// The rows of a table by which its common columns are chosen.
-const SAMPLE_ROWS: usize = 256;
 
 /// See the module.
 pub(super) fn link(journal: &Journal) -> Result<(), Failure> {
     let columns: Vec<_> = journal.targets.iter().map(content_columns).collect();
-    let mut has_halves = false;
+    let (round, mut has_halves) = (Round::new(0), false);
     for edit in journal.edits() {
         let edit = edit?;
         let position = journal.position(&edit.key)?;
-        let is_half = edit.is_deletion() || edit.is_insertion();
-        let is_clustered = journal.targets[position]
-            .definition
-            .table
-            .info
-            .is_clustered();
+        let is_half = open_end(&edit).is_some();
         has_halves |= is_half && columns[position].is_some();
         if let Some(columns) = columns[position].as_ref().filter(|it| !it.is_empty())
-            && (is_half || is_clustered)
+            && (is_half || is_clustered(&journal.targets[position]))
         {
-            add_fingerprints(journal, BY_CONTENT, &edit, columns)?;
+            add_fingerprints(journal, round, &edit, columns)?;
         }
     }
-    match_fingerprints(journal, BY_CONTENT, |from, to, is_unique| {
-        let flagged = |key: &[u8]| [key, &[u8::from(is_unique)]].concat();
-        journal.spill.put(SUCCESSORS, from, flagged(to))?;
-        journal.spill.put(PREDECESSORS, to, flagged(from))
-    })?;
-
+    match_fingerprints(journal, round)?;
     if has_halves {
-        link_chains(journal)?;
+        link_chains(journal, round)?;
     }
-    if journal.scope == Scope::Deletions {
-        return Ok(());
+    if journal.scope != Scope::Deletions {
+        link_cycles(journal, round)?;
     }
-    link_cycles(journal)?;
-    if has_halves {
-        link_similar(journal, &columns)?;
+    for number in 1..=MAX_ROUNDS {
+        if !has_halves || !link_similar(journal, Round::new(number), &columns)? {
+            break;
+        }
     }
     Ok(())
+}
+
+/// Otherwise a row cannot take the key of another one.
+fn is_clustered(target: &Target) -> bool {
+    target.definition.table.info.is_clustered()
+}
+
+/// The old and the new row of an edit, unless they are matched already.
+fn unmatched(edit: &Edit) -> [Option<&[u8]>; 2] {
+    [
+        edit.old().filter(|_| edit.moved_to.is_none()),
+        edit.wrong().filter(|_| edit.moved_from.is_none()),
+    ]
+}
+
+/// The side of a row that has left its key, or has come to it, without a match. In a plain update, neither is known.
+fn open_end(edit: &Edit) -> Option<usize> {
+    match unmatched(edit) {
+        [Some(_), None] => Some(OLD),
+        [None, Some(_)] => Some(NEW),
+        _ => None,
+    }
 }
 
 /// The columns that a move need not change; `None` if the rows of the table cannot move.
@@ -99,7 +128,7 @@ fn content_columns(target: &Target) -> Option<Vec<usize>> {
 
 fn add_fingerprints(
     journal: &Journal,
-    section: u8,
+    round: Round,
     edit: &Edit,
     columns: &[usize],
 ) -> Result<(), Failure> {
@@ -112,7 +141,7 @@ fn add_fingerprints(
     } else {
         edit.committed().get()
     };
-    let [old, wrong] = [edit.old(), edit.wrong()].map(|stored| {
+    let [old, wrong] = unmatched(edit).map(|stored| {
         let row = target.definition.decode_optional(&edit.key, stored)?;
         Ok::<_, Failure>(row.map(|row| digest(columns.iter().map(|at| &row[*at]))))
     });
@@ -120,7 +149,7 @@ fn add_fingerprints(
     if old == wrong {
         return Ok(());
     }
-    for (section, content) in [(section, old), (section + 1, wrong)] {
+    for (section, content) in round.fingerprints.into_iter().zip([old, wrong]) {
         if let Some(content) = content {
             let entry = [&pack(&[position as u64, commit])[..], &content, &edit.key].concat();
             journal.spill.put(section, &entry, Vec::new())?;
@@ -129,15 +158,11 @@ fn add_fingerprints(
     Ok(())
 }
 
-/// Passes on the keys of an old and a new row with one fingerprint, and whether no other row has it.
-fn match_fingerprints(
-    journal: &Journal,
-    section: u8,
-    mut matched: impl FnMut(&[u8], &[u8], bool) -> Result<(), Failure>,
-) -> Result<(), Failure> {
+/// Records the pairs of an old and a new row with one fingerprint.
+fn match_fingerprints(journal: &Journal, round: Round) -> Result<(), Failure> {
     let key =
         |entry: Option<Result<Entry, Failure>>| Ok::<_, Failure>(entry.transpose()?.map(|it| it.0));
-    let [mut olds, mut news] = [section, section + 1].map(|it| journal.spill.entries(it));
+    let [mut olds, mut news] = round.fingerprints.map(|it| journal.spill.entries(it));
     let (mut old, mut new, mut previous) = (key(olds.next())?, key(news.next())?, Vec::new());
     while let (Some(from), Some(to)) = (&old, &new) {
         let ((print, from), (other, to)) = (
@@ -151,7 +176,10 @@ fn match_fingerprints(
         } else {
             let next = [key(olds.next())?, key(news.next())?];
             let is_repeated = next.iter().flatten().any(|it| it.starts_with(print));
-            matched(from, to, !is_repeated && previous != print)?;
+            let flagged =
+                |key: &[u8]| [key, &[u8::from(!is_repeated && previous != print)]].concat();
+            journal.spill.put(round.matches[OLD], from, flagged(to))?;
+            journal.spill.put(round.matches[NEW], to, flagged(from))?;
             previous = print.to_vec();
             [old, new] = next;
         }
@@ -159,50 +187,50 @@ fn match_fingerprints(
     Ok(())
 }
 
-/// Follows a match once.
+/// Follows the match of one side of a key once.
 fn take_match(
     journal: &Journal,
-    section: u8,
+    round: Round,
+    side: usize,
     key: &[u8],
 ) -> Result<Option<(Vec<u8>, bool)>, Failure> {
-    let Some(mut other) = journal.spill.get(section, key)? else {
+    let Some(mut other) = journal.spill.get(round.matches[side], key)? else {
         return Ok(None);
     };
     let is_unique = other.pop() == Some(1);
-    let reverse = SUCCESSORS + PREDECESSORS - section;
-    journal.spill.remove(section, key)?;
-    journal.spill.remove(reverse, &other)?;
+    journal.spill.remove(round.matches[side], key)?;
+    journal.spill.remove(round.matches[1 - side], &other)?;
     Ok(Some((other, is_unique)))
 }
 
-/// Updates alone can match by chance, as after `SET n = n + 1`. Moves leave a key empty, or fill an empty one.
-fn link_chains(journal: &Journal) -> Result<(), Failure> {
+/// Updates alone can match by chance, as after `SET n = n + 1`. Moves leave a key empty, or fill an empty one. Returns whether there
+/// were any.
+fn link_chains(journal: &Journal, round: Round) -> Result<bool, Failure> {
+    let mut has_linked = false;
     for edit in journal.edits() {
         let edit = edit?;
-        let section = match (edit.is_deletion(), edit.is_insertion()) {
-            (true, _) => SUCCESSORS,
-            (_, true) => PREDECESSORS,
-            _ => continue,
+        let Some(side) = open_end(&edit) else {
+            continue;
         };
         let mut key = edit.key;
-        while let Some((other, _)) = take_match(journal, section, &key)? {
-            if section == SUCCESSORS {
+        while let Some((other, _)) = take_match(journal, round, side, &key)? {
+            if side == OLD {
                 connect(journal, &key, &other)?;
             } else {
                 connect(journal, &other, &key)?;
             }
-            key = other;
+            (key, has_linked) = (other, true);
         }
     }
-    Ok(())
+    Ok(has_linked)
 }
 
 /// Rows that have exchanged their keys. Only distinct contents show that: `SET flag = 1 - flag` exchanges values too.
-fn link_cycles(journal: &Journal) -> Result<(), Failure> {
-    for entry in journal.spill.entries(SUCCESSORS) {
+fn link_cycles(journal: &Journal, round: Round) -> Result<(), Failure> {
+    for entry in journal.spill.entries(round.matches[OLD]) {
         let (first, _) = entry?;
         let (mut key, mut cycle, mut length) = (first.clone(), vec![first.clone()], 0);
-        while let Some((next, true)) = take_match(journal, SUCCESSORS, &key)? {
+        while let Some((next, true)) = take_match(journal, round, OLD, &key)? {
             length += 1;
             if length <= MAX_WAITING {
                 cycle.push(next.clone());
@@ -236,96 +264,73 @@ fn connect(journal: &Journal, from: &[u8], to: &[u8]) -> Result<(), Failure> {
     journal.store(&destination)
 }
 
-/// The deletions and insertions of a table that have no match yet.
-#[derive(Clone, Default)]
-struct Remainder {
-    deleted: usize,
-    inserted: usize,
-    /// The size of a sample of the smaller side.
-    sampled: usize,
-    /// How many rows of the sample have a value in a column, until it is found on the other side.
-    unmatched: HashMap<(usize, [u8; 16]), usize>,
-}
-
-impl Remainder {
-    fn is_in_sample_side(&self, edit: &Edit) -> bool {
-        edit.is_deletion() == (self.deleted <= self.inserted)
-    }
-
-    fn add_to_sample(&mut self, row: &Values<'_>) {
-        self.sampled += 1;
-        for (at, value) in row.iter().enumerate() {
-            *self.unmatched.entry((at, digest([value]))).or_default() += 1;
+/// Step 2 or 3. Returns whether it has linked any rows.
+fn link_similar(
+    journal: &Journal,
+    round: Round,
+    content: &[Option<Vec<usize>>],
+) -> Result<bool, Failure> {
+    let mut ends = vec![[0; 2]; content.len()];
+    for edit in journal.edits() {
+        let edit = edit?;
+        let position = journal.position(&edit.key)?;
+        if let Some(side) = open_end(&edit).filter(|_| content[position].is_some()) {
+            ends[position][side] += 1;
         }
     }
-
-    /// `None` if the rows are not to be matched.
-    fn common_columns(&self, target: &Target) -> Option<Vec<usize>> {
-        let columns = target.definition.decoder.columns();
-        let mut missing = vec![0; columns.len()];
-        for ((at, _), rows) in &self.unmatched {
-            missing[*at] += rows;
-        }
-        let is_common = |at: &usize| 2 * missing[*at] <= self.sampled;
-        let common: Vec<_> = (0..columns.len()).filter(is_common).collect();
-        (self.sampled > 0 && (!common.is_empty() || self.deleted == self.inserted))
-            .then_some(common)
+    let is_open = |position: usize| !ends[position].contains(&0);
+    if !(0..ends.len()).any(is_open) {
+        return Ok(false);
     }
-}
-
-fn link_similar(journal: &Journal, content: &[Option<Vec<usize>>]) -> Result<(), Failure> {
-    let for_each_half = |visit: &mut dyn FnMut(usize, &Edit) -> Result<(), Failure>| {
+    let for_each_candidate = |visit: &mut dyn FnMut(usize, &Edit) -> Result<(), Failure>| {
         for edit in journal.edits() {
             let edit = edit?;
             let position = journal.position(&edit.key)?;
-            let is_half = edit.is_deletion() || edit.is_insertion();
-            if is_half && edit.links().next().is_none() && content[position].is_some() {
+            let may_have_moved =
+                open_end(&edit).is_some() || is_clustered(&journal.targets[position]);
+            if is_open(position) && may_have_moved {
                 visit(position, &edit)?;
             }
         }
         Ok::<_, Failure>(())
     };
-    let mut remainders = vec![Remainder::default(); content.len()];
-    for_each_half(&mut |position, edit| {
-        remainders[position].deleted += usize::from(edit.is_deletion());
-        remainders[position].inserted += usize::from(edit.is_insertion());
-        Ok(())
-    })?;
-    if remainders.iter().all(|it| it.deleted.min(it.inserted) == 0) {
-        return Ok(());
-    }
 
-    for is_sampling in [true, false] {
-        for_each_half(&mut |position, edit| {
-            let remainder = &mut remainders[position];
-            let is_full = is_sampling && remainder.sampled == SAMPLE_ROWS;
-            if is_full || remainder.is_in_sample_side(edit) != is_sampling {
-                return Ok(());
-            }
-            let stored = edit.old().or(edit.wrong()).unwrap_or_default();
-            let row = journal.targets[position]
-                .definition
-                .decode(&edit.key, stored)?;
-            if is_sampling {
-                remainder.add_to_sample(&row);
-                return Ok(());
-            }
-            for (at, value) in row.iter().enumerate() {
-                remainder.unmatched.remove(&(at, digest([value])));
+    let mut comparisons: Vec<_> = ends.iter().map(|_| Comparison::default()).collect();
+    let passes: [fn(&mut Comparison, &Values<'_>, bool); 3] = [
+        Comparison::add,
+        |comparison, row, _| comparison.count(row),
+        |comparison, row, _| comparison.compare(row),
+    ];
+    for (number, pass) in passes.into_iter().enumerate() {
+        for_each_candidate(&mut |position, edit| {
+            // The side with fewer ends has fewer rows that were really deleted or inserted.
+            let sampled = usize::from(ends[position][NEW] < ends[position][OLD]);
+            let side = if number == 0 { sampled } else { 1 - sampled };
+            let definition = &journal.targets[position].definition;
+            if let Some(row) = definition.decode_optional(&edit.key, unmatched(edit)[side])? {
+                pass(&mut comparisons[position], &row, open_end(edit).is_some());
             }
             Ok(())
         })?;
     }
 
-    let tables = remainders.iter().zip(&journal.targets);
-    let columns: Vec<_> = tables
-        .map(|(it, target)| it.common_columns(target))
-        .collect();
-    for_each_half(&mut |position, edit| match &columns[position] {
-        Some(columns) => add_fingerprints(journal, BY_COMMON_COLUMNS, edit, columns),
-        None => Ok(()),
+    let common: Vec<_> = comparisons.iter().map(Comparison::finish).collect();
+    for_each_candidate(&mut |position, edit| {
+        let Common {
+            columns,
+            identified,
+        } = &common[position];
+        let is_evidence = if journal.scope == Scope::Deletions {
+            // A false match would leave a deleted row out.
+            *identified > 1 && 2 * columns.len() >= content[position].as_ref().map_or(0, Vec::len)
+        } else {
+            !columns.is_empty() || ends[position][OLD] == ends[position][NEW]
+        };
+        if is_evidence && (open_end(edit).is_some() || *identified > 0) {
+            add_fingerprints(journal, round, edit, columns)?;
+        }
+        Ok(())
     })?;
-    match_fingerprints(journal, BY_COMMON_COLUMNS, |from, to, _| {
-        connect(journal, from, to)
-    })
+    match_fingerprints(journal, round)?;
+    link_chains(journal, round)
 }

@@ -244,6 +244,29 @@ fn a_chain_and_a_cycle_of_moved_rows_stay_together() {
 }
 
 #[test]
+fn a_move_is_recognized_if_a_changed_column_has_values_of_other_rows() {
+    for shift in [1, 100] {
+        let mut log = Log::default();
+        for id in 1..=4 {
+            log.put(5, id, [id, id * 10, id]);
+            log.put(20, id + shift, [id + shift, id * 10, id + 1]);
+        }
+        for id in 1..=shift.min(4) {
+            log.delete(20, id);
+        }
+        log.put(30, 1, [1, 99, 0]);
+        let undone = undo(&log, Key::ClusteredOnly, ACCIDENT).unwrap();
+        let stay: &[u8] = if shift == 1 {
+            &[1, 2, 3, 4, 5]
+        } else {
+            &[1, 101]
+        };
+        let expected: Vec<_> = stay.iter().map(|id| (*id, 30)).collect();
+        assert_eq!(undone.conflicts, conflicts(&expected), "{shift}");
+    }
+}
+
+#[test]
 fn updates_that_only_look_like_moves_are_independent() {
     let changes: [fn(u8) -> [u8; 2]; 2] = [|id| [id, id + 1], |id| [id % 2, 1 - id % 2]];
     for change in changes {

@@ -15,6 +15,16 @@ use crate::undo::rounds::Draft;
 use crate::undo::{space, staging, trash};
 
 impl Run<'_> {
+    /// Fails if not even the folder of a new undo would fit.
+    pub(super) async fn check_space_for_journal(&self) -> Result<(), Failure> {
+        let path = self.path.clone();
+        let shortage = self.blocking(move |mount| {
+            let home = journal::likely_home(mount, &path)?;
+            space::shortage(mount, &home, space::overhead(0, 0), &[])
+        });
+        shortage.await?.map_or(Ok(()), Err)
+    }
+
     /// Fails if the plan is to be applied and does not fit; otherwise it only warns.
     pub(super) async fn check_space(
         &self,
@@ -23,11 +33,11 @@ impl Run<'_> {
         draft: &Draft,
         undo: Option<&Undo>,
     ) -> Result<(), Failure> {
-        let growing = (draft.growth.iter()).filter(|(_, it)| it.bytes > 0 || it.inodes > 0);
+        let growing = (draft.growth.iter()).filter(|(_, it)| it.is_positive());
         let folders: Vec<_> = growing.map(|(folder, _)| *folder).collect();
         let found = self.quotas(log, &folders, log.moments()[1]).await?;
         let quotas: Vec<_> = (folders.into_iter().zip(found))
-            .filter_map(|(folder, quota)| Some((folder, quota?, draft.growth[&folder])))
+            .filter_map(|(folder, quota)| Some((folder, quota?, draft.growth[&folder].clone())))
             .collect();
         let (changes, needs, path) = (changes.clone(), draft.needs.clone(), self.path.clone());
         let home = undo.map(|undo| undo.home.clone());
@@ -36,7 +46,11 @@ impl Run<'_> {
                 let items = staging::missing_copies(mount, &changes, &needs)?;
                 let in_trash = trash::find(mount, &changes, &items)?;
                 let copied = items.into_iter().filter(|item| !in_trash.contains(item));
-                let copies = space::of_copies(&changes, copied);
+                let mut copies = space::of_copies(&changes, copied);
+                let folders = changes
+                    .folder_items()
+                    .filter(|(item, _)| item.from.is_none());
+                copies.add(space::overhead(changes.items.len(), folders.count()), 1);
                 let home = home.map_or_else(|| journal::likely_home(mount, &path), Ok)?;
                 let shortage = space::shortage(mount, &home, copies, &quotas)?;
                 Ok((shortage, in_trash.len()))

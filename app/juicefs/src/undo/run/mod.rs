@@ -1,8 +1,8 @@
 //! The course of one command.
 
-mod additions;
 mod limits;
 mod locking;
+mod other_changes;
 mod preparation;
 mod presentation;
 mod selection;
@@ -25,7 +25,7 @@ use pitr_operations::past::Access;
 use pitr_timeline::{KeySelection, LogSource, When};
 use pitr_volume::path::VolumePath;
 
-use self::additions::Covered;
+use self::other_changes::Covered;
 use self::presentation::spellings;
 use super::changes::Changes;
 use super::discovery::{self, Found};
@@ -179,7 +179,7 @@ impl Run<'_> {
         let undoing = Box::pin(self.undo(&log, &target, undo));
         let mut report = log.data().while_read(undoing).await?;
         drop(log);
-        report.tally.added = Box::pin(self.list_additions(&target)).await;
+        Box::pin(self.list_other_changes(&target, &mut report.tally)).await;
         Box::pin(self.name_later_bursts(&target)).await;
         Ok(report)
     }
@@ -204,6 +204,7 @@ impl Run<'_> {
         let history = Arc::new(history);
         self.spellings = spellings(log, &self.search.volume, &changes).await?;
         if self.request.applies && undo.is_none() {
+            self.check_space_for_journal().await?;
             undo = Some(self.create(target).await?);
         }
         let round = undo.as_ref().map_or(0, |undo| undo.rounds.len()) + 1;
@@ -287,10 +288,15 @@ impl Run<'_> {
                 " lists them"
             ]);
         }
+        if !target.has_overwritten {
+            self.name_late_writes(log, target, &changes).await?;
+        }
         if self.request.mode == Mode::KeepAdded {
             changes.keep_added();
         }
-        let names = (changes.items.iter()).flat_map(|item| item.from.iter().chain(&item.to));
+        let items = (changes.items.iter()).flat_map(|item| item.from.iter().chain(&item.to));
+        let harmed = changes.objects.iter().filter(|it| it.before.is_some());
+        let names = items.chain(harmed.flat_map(|it| it.names().into_iter().flatten()));
         self.covered = Covered {
             paths: names.map(|name| name.path.clone()).collect(),
             tops: paths,
