@@ -3,6 +3,9 @@
 import dataclasses
 import pathlib
 
+from interop.launchers import tikv_stores
+
+FIRST_WITH_PIPELINED = 8, 0
 SIDECARS, BUILTIN = MODES = "sidecars", "builtin"
 # What the seed decides, unless an option does.
 VARIED = {
@@ -43,7 +46,7 @@ class Settings:
     @property
     def protocols(self) -> list[str]:
         classic = [f"{locking}/{commit}" for locking in ("optimistic", "pessimistic") for commit in ("2pc", "async_commit", "1pc")]
-        return [*classic, "pipelined"] if self.real_tikv else classic
+        return [*classic, "pipelined"] if self.real_tikv and tikv_stores.release() >= FIRST_WITH_PIPELINED else classic
 
     def __str__(self) -> str:
         return " ".join(f"--{name.replace('_', '-')} {getattr(self, name)}" for name in ("mode", "seed", *VARIED))

@@ -79,6 +79,10 @@ class Scene:
                 (copy / name).write_text(name)
         return f"{rsync} -a --delete {shlex.quote(str(copy))}/ ."
 
+    def foreign(self, tree: Tree) -> set[bytes]:
+        """What a wrong synchronization has added. It replaces nothing, so it stays."""
+        return {path for path in tree if path.startswith((f"{self.PATH}/added ".encode(), f"{self.PATH}/other project".encode()))}
+
     def work_later(self, before: Tree, after: Tree) -> tuple[Tree, set[bytes]]:
         """Works on after an accident. Returns the tree that an undo has to leave, and the paths that it has to list as kept."""
 
@@ -117,5 +121,6 @@ class Scene:
         if deleted in after:
             del model[deleted]
         # A file that was edited under the accident's name is no longer the one that comes back under its own.
-        model |= {path: entry._replace(inode=-entry.inode) for path, entry in now.items() if path in {new, *kept} or path.startswith(b"/shared/")}
-        return model, kept
+        staying = {new, *kept, *self.foreign(after)}
+        model |= {path: entry._replace(inode=-entry.inode) for path, entry in now.items() if path in staying or path.startswith(b"/shared/")}
+        return model, kept - self.foreign(after)

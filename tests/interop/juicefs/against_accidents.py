@@ -121,6 +121,7 @@ class Accidents(AccidentTest):
         self.assert_tree(model)
         for output in plan.stdout, done.stdout:
             self.assertLessEqual(kept, listed(output, "kept"))
+            self.assertLessEqual(scene.foreign(damaged), listed(output, "added"))
         self.assert_nothing_is_deleted(damaged)
 
         self.user.run(printed_command(done.stderr, "--revert"))

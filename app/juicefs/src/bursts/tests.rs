@@ -376,9 +376,6 @@ impl Volume {
         {
             self.remove(folder);
         }
-        if accident == Accident::Rsync {
-            self.sync("/photos/2/foreign.jpg");
-        }
     }
 }
 
@@ -457,6 +454,10 @@ fn check_scenario(seed: u64, accident: Accident, pace: Pace) {
             .iter()
             .map(|path| volume.paths[path]),
     );
+    if accident == Accident::Rsync {
+        // Nothing shows whether the accident has added it.
+        volume.sync("/photos/2/foreign-or-later.jpg");
+    }
     volume.pause();
     volume.work_on_photos("after.jpg");
     volume.ordinary_work("later.jpg");
@@ -468,7 +469,7 @@ fn check_scenario(seed: u64, accident: Accident, pace: Pace) {
         Accident::WriteAndDelete | Accident::Gzip => [all, 0, 0, 0, 0, all],
         Accident::Overwrite | Accident::TruncateAndWrite => [0, all, 0, 0, 0, 0],
         Accident::Truncate => [0, 0, all, 0, 0, 0],
-        Accident::Rsync => [all / 2, all.div_ceil(2), 0, 0, 0, 1],
+        Accident::Rsync => [all / 2, all.div_ceil(2), 0, 0, 0, 0],
         Accident::Chmod => [0, 0, 0, 0, all + 4, 0],
     };
     // The last search is that of the printed command.
