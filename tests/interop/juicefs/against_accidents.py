@@ -132,7 +132,7 @@ class Accidents(AccidentTest):
         done = self.user.run(f"tikv-pitr volumes history {shlex.quote(path)} --bursts {self.archive}")
         self.assertRegex(done.stdout, r"(?m) #+$")
         found = re.findall(r"(tikv-pitr volumes undo [^`\n]* --since (\d+) --until (\d+) [^`\n]*)", done.stdout + done.stderr)
-        during = [(str(command), int(since), int(until)) for command, since, until in found if int(since) < ended and began < int(until)]
+        during = [(str(command), int(since), int(until)) for command, since, until in set(found) if int(since) < ended and began < int(until)]
         self.assertEqual([began <= since and until <= ended for _, since, until in during], [True], f"from {began} to {ended}: {during}")
         return during[0][0]
 
@@ -173,7 +173,7 @@ class EncryptedPhotos(AccidentTest):
         history = self.user.run(f"tikv-pitr volumes history /photos --bursts {self.archive}")
         self.assertEqual(re.findall(r"(\d+) deleted", history.stdout), ["12"])
         self.assertRegex(history.stderr, r"may include other work: 8 deleted .* before the pause, and 4 deleted .* after it")
-        parts = re.findall(r"`(tikv-pitr volumes undo [^`]+)`", history.stderr)
+        parts = re.findall(r"only a part .*`(tikv-pitr volumes undo [^`]+)`", history.stderr)
         for command, tree in zip(reversed(parts), reversed(trees), strict=True):
             self.user.run(printed_command(self.user.run(command).stderr, "--yes"))
             self.assert_tree(tree)

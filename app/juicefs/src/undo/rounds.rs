@@ -80,11 +80,27 @@ fn add_returned(history: &mut History, plan: &Plan, summary: &Summary, at: Ts) {
         .flat_map(|task| task.objects.iter().map(|[archived, _]| *archived))
         .collect();
     for [archived, inode] in plan.tasks().flat_map(|task| task.objects.iter().copied()) {
-        let is_earliest = history.returned.get(&archived).is_none_or(|it| at <= it.at);
+        // An overwritten file is in two moves: it goes aside, and its copy takes its place.
+        let is_earliest = (history.returned.get(&archived))
+            .is_none_or(|it| at < it.at || (at == it.at && inode != archived));
         if is_earliest && !not_done.contains(&archived) && !plan.unfinished.contains(&archived) {
             history.returned.insert(archived, Returned { at, inode });
         }
     }
+}
+
+/// The paths that the undos of changes after `since` have changed, unless they were reverted.
+pub(super) fn undone_paths(undos: &[Undo], since: Ts) -> io::Result<HashSet<String>> {
+    let is_relevant = |it: &&Undo| it.target().period()[1] > since && !it.is_reverting();
+    let mut paths = HashSet::new();
+    for undo in undos.iter().filter(is_relevant) {
+        for round in &undo.rounds {
+            let plan = undo.plan(round.number)?;
+            let changes = plan.tasks().flat_map(|task| task.changes.clone());
+            paths.extend(changes.flat_map(|change| change.from.into_iter().chain([change.path])));
+        }
+    }
+    Ok(paths)
 }
 
 /// Whether another round would get no further. Files that it has kept may have been changed by another undo since.

@@ -17,7 +17,7 @@ use crate::undo::changes::Changes;
 use crate::undo::journal::Target;
 use crate::undo::plan::{Action, Change, Problem};
 use crate::undo::planner::LATER;
-use crate::undo::{Event, MAX_OTHER_CHANGES, Tally};
+use crate::undo::{Event, MAX_OTHER_CHANGES, Tally, rounds};
 
 /// A program may add files just before it destroys the first one, and go on after the last.
 const BEFORE_MS: u64 = 750;
@@ -33,6 +33,8 @@ struct Others {
     tally: Tally,
     /// A point in time before all of them, and before the burst.
     since: Ts,
+    /// The paths that other undos have repaired.
+    undone: HashSet<String>,
 }
 
 /// What an undo covers.
@@ -131,6 +133,10 @@ impl Run<'_> {
         if period[0] >= period[1] {
             return Ok(found);
         }
+        // The archive has what they took back, and perhaps not yet their own changes.
+        let undos = self.undos.clone();
+        let undone = self.blocking(move |_| rounds::undone_paths(&undos, period[0]));
+        found.undone = undone.await?;
         let source = LogSource {
             when: When::at(period[1]),
             ..self.search.source.clone()
@@ -206,6 +212,9 @@ impl Others {
                 .map(ToString::to_string),
             bytes: regular.map_or(0, |it| it.length),
         };
+        if self.undone.contains(&change.path) {
+            return false;
+        }
         self.tally.add(&change, Some(&problem));
         self.listed.insert(path.clone(), (change, problem));
         if self.listed.len() > MAX_OTHER_CHANGES {
