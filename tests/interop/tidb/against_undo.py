@@ -110,6 +110,8 @@ def of_names() -> Case:
 
 
 COLUMNS = "id INT NOT NULL, w VARCHAR(9) COLLATE utf8mb4_general_ci NOT NULL, n INT"
+# TiKV 7.5 is older than global indexes, and aborts if TiDB reads one.
+MOVED_TABLES = "abc" if schemas.IS_RECENT_TIKV else "ab"
 HASHED = "PARTITION BY HASH (id) PARTITIONS 3"
 UNIQUE = "CREATE TABLE t (id INT PRIMARY KEY, u INT UNIQUE, n INT); INSERT INTO t VALUES (1, 1, 0), (2, 2, 0), (3, 3, 0), (4, 4, 0)"
 SWAP = "UPDATE t SET u = -u; UPDATE t SET u = ELT(-u, 2, 1, 4, 3)"
@@ -183,8 +185,8 @@ CASES = [
         "moved_rows",
         f"CREATE TABLE a (id INT, n INT) {HASHED}; CREATE TABLE b (id INT PRIMARY KEY, n INT) {HASHED};"
         f"CREATE TABLE c (id INT, n INT, PRIMARY KEY (n) NONCLUSTERED GLOBAL) {HASHED};"
-        + ";".join(f"INSERT INTO {table} VALUES (1, 1), (2, 2), (3, 3)" for table in "abc"),
-        ";".join(f"UPDATE {table} SET id = id + 10" for table in "abc"),
+        + ";".join(f"INSERT INTO {table} VALUES (1, 1), (2, 2), (3, 3)" for table in MOVED_TABLES),
+        ";".join(f"UPDATE {table} SET id = id + 10" for table in MOVED_TABLES),
     ),
     Case(
         "computed",

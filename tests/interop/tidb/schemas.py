@@ -131,8 +131,8 @@ TYPES: dict[str, dict[str, list[str]]] = {
     "vectors": {"VECTOR": literals("[]", "[0]", "[1.5,-2,0.1]", "[3.4028234e38,1e-45,16777216,1e-7,1e21]"), "VECTOR(3)": literals("[1,2,3]", "[-0.25,1e10,0]")},
 }
 # An older TiKV cannot read a table that has a vector.
-HAS_VECTORS = not os.environ.get("TIKV_SERVER") or tikv_stores.release() >= (8, 4)
-if not HAS_VECTORS:
+IS_RECENT_TIKV = not os.environ.get("TIKV_SERVER") or tikv_stores.release() >= (8, 4)
+if not IS_RECENT_TIKV:
     del TYPES["vectors"]
 VALUES = {kind: values for group in TYPES.values() for kind, values in group.items()}
 COLLATIONS = (
@@ -266,7 +266,7 @@ def defaults() -> list[Schema]:
         added("given_not_null", [f"{kind} NOT NULL" for kind in given[:-2]]),
         added("implied", [f"{kind} NOT NULL" for kind in implied]),
         added("not_utf8", ["VARBINARY(4) DEFAULT x'ff80'"]),
-        *([added("empty_vector", ["VECTOR NOT NULL"])] if HAS_VECTORS else []),
+        *([added("empty_vector", ["VECTOR NOT NULL"])] if IS_RECENT_TIKV else []),
         added(
             "changed", ["INT DEFAULT 1", "INT", "VARCHAR(5) NOT NULL DEFAULT 'old'", "INT DEFAULT 4", "ENUM('a', 'b') DEFAULT 'b'", "INT DEFAULT 6"],
             "ALTER TABLE {t} ALTER c0 SET DEFAULT 2", "ALTER TABLE {t} ALTER c1 SET DEFAULT 3", "ALTER TABLE {t} MODIFY c2 VARCHAR(9) NOT NULL DEFAULT 'new'",
