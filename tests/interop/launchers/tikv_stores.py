@@ -72,6 +72,12 @@ def release() -> tuple[int, int]:
     return int(found[1]), int(found[2])
 
 
+def require_release(first: tuple[int, int], feature: str) -> None:
+    """Reports the test as absent if the server is older."""
+    if release() < first:
+        raise unittest.SkipTest(f"TiKV before {first[0]}.{first[1]} lacks {feature}")
+
+
 def version():
     said = subprocess.run([server(), "--version"], capture_output=True, text=True, check=True).stdout
     return " ".join(line.strip() for line in said.splitlines() if "Version" in line or "Hash" in line)

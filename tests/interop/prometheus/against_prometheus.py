@@ -389,6 +389,8 @@ class WithTikv(Scraped):
         cluster, status = TikvCluster(self.place, "source", own_log_backup=own_log_backup).start(), f"127.0.0.1:{free_port()}"
         self.start_prometheus([status])
         flags = ["-u", cluster.pd, "-s", self.place.path("archive"), "--status-addr", status, "--set", "log-backup.max-flush-interval=10s"]
+        # The panel of long-term states has data only with a policy.
+        flags += ["--retention", "7d", "--keep-monthly", "1"]
         serve = self.place.spawn("serve", TARGET / "tikv-pitr", "serve", *flags, *([] if own_log_backup else ["--store-address", cluster.store]))
         self.wait_for_panel("Protected", 1)
         self.assert_panels_have_data(["Archive and coordinator", row])

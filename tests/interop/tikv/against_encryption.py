@@ -18,13 +18,14 @@ from interop.launchers.br import Br
 from interop.launchers.fleet import regions_of
 from interop.launchers.kms import Kms
 from interop.launchers.programs import program
-from interop.launchers.tikv_stores import TikvCluster
+from interop.launchers.tikv_stores import TikvCluster, require_release
 from interop.tikv.against_tikv import WithTikv
 
 # A value of `backup.FileType`.
 DELETE = 0
 # Compression leaves it as it is.
 PLANTED = random.Random(1).randbytes(40)
+LOG_ENCRYPTION = (8, 4), "the encryption of logs"
 
 
 class WithKeys(WithTikv):
@@ -67,6 +68,7 @@ class WithKeys(WithTikv):
 
 class WrittenByTikv(WithKeys):
     def protects(self, *keys: object, flags: tuple[str, ...] = ()) -> None:
+        require_release(*LOG_ENCRYPTION)
         self.start(1, own_log_backup=True)
         for sidecar in self.fleet.sidecars:
             end(sidecar, signal.SIGTERM)
@@ -121,6 +123,7 @@ class WrittenBySidecars(WithKeys):
         self.assert_no_plaintext("archive")
         self.assert_restores("archive", later, *flags)
 
+        require_release(*LOG_ENCRYPTION)
         target = TikvCluster(self.place, "target").start()
         client, archive = TxnClient(target.pd), self.place.path("archive")
         found = wait_until("the region has a leader", 60, lambda: (r := client.ask_pd("GetRegion", region_key=encode_key(b"l"))).leader.store_id and r)

@@ -12,7 +12,8 @@ from concurrent.futures import ThreadPoolExecutor
 from harness.txn_client import TxnClient
 from harness.workplace import TARGET, end, wait_until
 from interop.launchers.kms import Kms
-from interop.tikv.against_encryption import WithKeys
+from interop.launchers.tikv_stores import require_release
+from interop.tikv.against_encryption import LOG_ENCRYPTION, WithKeys
 
 REFUSED = 11
 PANIC = "Cannot drop a runtime"
@@ -23,6 +24,7 @@ TASK = "--task-name", "pitr"
 class RunningKmsTask(WithKeys):
     def setUp(self) -> None:
         super().setUp()
+        require_release(*LOG_ENCRYPTION)
         self.key = "--master-key", Kms(self.place).new_key()
         self.start(1, own_log_backup=True)
         end(self.fleet.sidecars[0], signal.SIGTERM)

@@ -68,7 +68,7 @@ class Faults(WithOwnLog):
         minio.start()
         self.wait_status("permission denied")
         self.assertIn("permission denied", self.say("check")[0])
-        self.assertIn("permission denied", self.page("/healthz"))
+        wait_until("the next reading of `serve`", 60, lambda: "permission denied" in self.page("/healthz"))
         # TiKV gives up after 30 attempts.
         self.wait_status("it is paused", 300)
         end(minio.process, signal.SIGTERM)

@@ -11,7 +11,7 @@ from harness.import_service import RECORDING, Driver, WorkerTest, cluster_answer
 from harness.txn_client import TxnClient
 from harness.workplace import ANSWER_SECONDS, end, wait_until
 from interop.launchers.programs import program
-from interop.launchers.tikv_stores import TikvCluster, TikvFleet, server, version
+from interop.launchers.tikv_stores import TikvCluster, TikvFleet, server, version, require_release
 
 
 class RestoreService(WorkerTest):
@@ -20,6 +20,7 @@ class RestoreService(WorkerTest):
         super().setUp()
 
     def test_a_store_answers_imports_as_it_was_recorded(self) -> None:
+        require_release((8, 5), "parts of the recorded behavior")
         cluster = TikvCluster(self.place, "target").start()
         answers = cluster_answers(self.place, cluster.store, cluster.pd)
         if os.environ.get("PITR_RECORD"):

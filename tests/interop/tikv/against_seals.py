@@ -15,7 +15,7 @@ from harness.parts import Volume
 from harness.txn_client import must
 from harness.workplace import end, wait_until
 from interop.launchers.fleet import http
-from interop.launchers.tikv_stores import version
+from interop.launchers.tikv_stores import version, require_release
 from interop.tikv.against_tikv import WithOwnLog
 
 # A flush interval, which is 10 s here, and a minute.
@@ -47,6 +47,7 @@ class Sealed(WithOwnLog):
 
 class Losses(Sealed):
     def test_each_meta_is_missed_before_and_after_its_seal(self) -> None:
+        require_release((8, 5), "times in the names of metas")
         self.begin()
         aside = self.place.path("aside.meta")
         self.write(b"first")
@@ -99,6 +100,7 @@ class Losses(Sealed):
         self.assertEqual(self.gaps()["completeness"], "proven")
 
     def test_a_pipelined_transaction_is_restored_completely_although_its_client_left_locks(self) -> None:
+        require_release((8, 0), "pipelined transactions")
         self.begin()
         keys, start = [b"pipelined/primary", b"pipelined/secondary"], self.client.now()
         mutations = [new("kvrpcpb.Mutation", key=key, value=b"value") for key in keys]
