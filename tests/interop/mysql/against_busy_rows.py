@@ -39,8 +39,8 @@ def seeds() -> range:
     return range(int(first), int(last))
 
 
-class BusyRows(unittest.TestCase):
-    shares_servers = True
+class WithRows(unittest.TestCase):
+    shares_servers, is_encrypted = True, False
 
     def setUp(self) -> None:
         program("mysql")
@@ -50,13 +50,16 @@ class BusyRows(unittest.TestCase):
         self.addCleanup(self.place.stop_all)
         cluster, self.port = Cluster(self.place, "source").start(), Mysql(self.place).port
         self.mirror, self.tokens = Mirror(self.port, TxnClient(cluster.pd)), itertools.count(1)
-        self.archive, self.file = self.place.path("archive"), self.place.path("undo.sql")
+        self.pd, self.archive, self.file = cluster.pd, self.place.path("archive"), self.place.path("undo.sql")
+        key = self.place.path("master.key")
+        key.write_text(os.urandom(32).hex() + "\n")
+        self.source = ["-s", self.archive, *(["--master-key", f"local://{key}"] if self.is_encrypted else [])]
         addresses = "-u", cluster.pd, "--store-address", cluster.store, "--status-addr", "127.0.0.1:0"
-        self.place.spawn("serve", TARGET / "tikv-pitr", "serve", *addresses, "-s", self.archive, "--set=log-backup.max-flush-interval=1s")
+        self.place.spawn("serve", TARGET / "tikv-pitr", "serve", *addresses, *self.source, "--set=log-backup.max-flush-interval=1s")
         wait_until("the first snapshot", START_SECONDS, lambda: any(self.archive.glob("bases/*/backupmeta")))
 
     def tables(self, *arguments: object) -> list[Any]:
-        return [json.loads(line) for line in self.place.tikv_pitr("tables", *arguments, "-s", self.archive, "--json").splitlines()]
+        return [json.loads(line) for line in self.place.tikv_pitr("tables", *arguments, *self.source, "--json").splitlines()]
 
     def insertion(self, table: str, id: int, value: int) -> str:
         # In UTC, it is the day before.
@@ -68,6 +71,8 @@ class BusyRows(unittest.TestCase):
         children = [self.insertion(CHILD, id, id) for id in range(1, ROWS + 1, 2)]
         self.mirror.run(f"DELETE FROM {CHILD}", f"DELETE FROM {PARENT}", *parents, *children)
 
+
+class BusyRows(WithRows):
     def work(self, chance: random.Random, steps: int) -> None:
         """Valid transactions, which also take the keys that the accident has freed."""
         for _ in range(steps):
@@ -165,3 +170,22 @@ class BusyRows(unittest.TestCase):
                 self.assertRegex(total["load"], f"^sh '{re.escape(str(to))}/load.sh' ")
                 run_client("sh", to / "load.sh", port=self.port)
                 self.assertEqual(self.mirror.read(PARENT, copy), expected)
+
+
+class EncryptedRows(WithRows):
+    is_encrypted = True
+
+    def test_the_export_of_a_long_term_state_loads_after_its_log_is_deleted(self) -> None:
+        self.fill()
+        earlier = self.mirror.read(PARENT)
+        self.place.tikv_pitr("snapshot", "create", "-u", self.pd, *self.source[2:])
+        self.place.tikv_pitr("keep", "audit", "--only", *self.source)
+        self.mirror.run(f"UPDATE {PARENT} SET value = 0")
+        snapshot = json.loads(self.place.tikv_pitr("snapshot", "create", "-u", self.pd, "--json", *self.source[2:]))
+        self.tables("ls")
+        self.place.tikv_pitr("log", "truncate", "--until", snapshot["at"]["tso"], "--yes", *self.source)
+        for copy, at, expected in ("state", ["--at", "audit"], earlier), ("latest", [], self.mirror.read(PARENT)):
+            self.tables("export", PARENT, "--to", self.place.path(copy), "--as", f"shop.{copy}", *at)
+            run_client("sh", self.place.path(copy) / "load.sh", port=self.port)
+            self.assertEqual(self.mirror.read(PARENT, f"shop.{copy}"), expected)
+        self.assertNotEqual(earlier, self.mirror.read(PARENT))

@@ -99,6 +99,8 @@ class HttpTraffic(WithTikv):
 
         pages = [bytes(received).partition(b"\r\n\r\n") for sent, received in status.connections if sent.startswith(b"GET /metrics")]
         complete = [body for headers, _, body in pages if re.search(rb"(?i)content-length: %d\b" % len(body), headers)]
+        # A few stores that answer quickly are later asked for plain text.
+        complete = [body for body in complete if not body.startswith(b"#")]
         transferred, text = sum(map(len, complete)), sum(len(gzip.decompress(body)) for body in complete)
         print(f"  {len(complete)} pages: {transferred} bytes instead of {text}", flush=True)
         self.assertLess(5 * transferred, text)

@@ -11,7 +11,7 @@ from harness.import_service import RECORDING, Driver, WorkerTest, cluster_answer
 from harness.txn_client import TxnClient
 from harness.workplace import ANSWER_SECONDS, end, wait_until
 from interop.launchers.programs import program
-from interop.launchers.tikv_stores import TikvCluster, TikvFleet, server, version, require_release
+from interop.launchers.tikv_stores import TikvCluster, TikvFleet, require_release, server, version
 
 
 class RestoreService(WorkerTest):

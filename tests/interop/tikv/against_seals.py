@@ -15,7 +15,7 @@ from harness.parts import Volume
 from harness.txn_client import must
 from harness.workplace import end, wait_until
 from interop.launchers.fleet import http
-from interop.launchers.tikv_stores import version, require_release
+from interop.launchers.tikv_stores import require_release, version
 from interop.tikv.against_tikv import WithOwnLog
 
 # A flush interval, which is 10 s here, and a minute.
