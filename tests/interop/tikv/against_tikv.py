@@ -23,7 +23,7 @@ from harness.workplace import ROOT, TARGET, Workplace, end, wait_until
 from interop.launchers.br import Br
 from interop.launchers.fleet import http
 from interop.launchers.programs import program
-from interop.launchers.tikv_stores import LOG_START_FLAGS, TikvCluster, TikvFleet, processor_seconds, server, version
+from interop.launchers.tikv_stores import LOG_START_FLAGS, TikvCluster, TikvFleet, processor_seconds, require_release, server, version
 from interop.pd.against_pd_members import MEMBERS, replace_members
 from interop.tikv.living_volume import LivingVolumes
 
@@ -159,6 +159,7 @@ class Encrypted(OwnLogBackup):
         return file
 
     def test_a_log_that_tikv_encrypted_is_restored_with_its_keys(self):
+        require_release((8, 4), "the encryption of logs")
         program("br")
         self.start_builtin()
         data, master = self.key_file("data-key", 32), self.key_file("master-key", 32)
