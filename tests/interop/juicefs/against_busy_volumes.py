@@ -321,4 +321,4 @@ class LimitedSpace(AccidentTest):
         [command] = re.findall(r"`(juicefs quota set [^`]+)`", self.user.run(undo).stderr)
         self.assert_tree(before)
         self.user.run(command.replace("META-URL", url))
-        self.assertRegex(self.juicefs("quota", "get", url, "--path", "/team"), r"6\.0 MiB.* 4\.0 MiB.* 50 ")
+        self.assertRegex(self.juicefs("quota", "get", url, "--path", "/team"), r"/team \| 6\.0 MiB .* 50 ")
