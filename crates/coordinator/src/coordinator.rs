@@ -7,7 +7,6 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -208,7 +207,6 @@ impl Coordinator {
         let (found, endpoints) = watch::channel(Arc::default());
         let shared = Arc::new(Leadership {
             began: tokio::time::Instant::now(),
-            has_seen_removal: Default::default(),
             pd: self.pd.clone(),
             etcd: self.etcd.clone(),
             tasks: self.tasks.fenced(candidate.condition()),
@@ -278,7 +276,6 @@ fn seat(
         }
         TaskEvent::Removed(name) => {
             seats.remove(&name);
-            shared.has_seen_removal.store(true, Ordering::Relaxed);
             shared.needs.lock().remove(&name);
             shared.status.send_modify(|status| {
                 status.tasks.remove(&name);

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
@@ -104,8 +103,6 @@ pub struct Coordinated {
 /// Shared by all parts of one leadership; gone with it.
 pub(crate) struct Leadership {
     pub began: Instant,
-    /// A task was removed, so the first listing of the tasks is over.
-    pub has_seen_removal: AtomicBool,
     pub pd: Arc<PdClient>,
     pub etcd: Arc<EtcdClient>,
     /// Pauses and resumes tasks only while this process leads.

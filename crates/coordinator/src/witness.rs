@@ -3,7 +3,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
@@ -117,9 +116,7 @@ impl Witness {
         checkpoint: Ts,
         seal: Seal,
     ) -> Self {
-        // A `serve` that starts with new credentials registers its task again at once.
-        let is_new = shared.began.elapsed() > TASKS_LISTED
-            || shared.has_seen_removal.load(Ordering::Relaxed);
+        let is_new = shared.began.elapsed() > TASKS_LISTED;
         // Without the stores, there would be neither baselines nor an early scan.
         let mut endpoints = shared.endpoints.clone();
         let _ = timeout(STORES_TIMEOUT, endpoints.wait_for(|it| !it.is_empty())).await;

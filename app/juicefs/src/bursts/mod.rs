@@ -28,7 +28,7 @@ mod groups;
 mod histogram;
 mod naming;
 mod own_losses;
-mod places;
+pub(crate) mod places;
 mod read;
 mod start;
 #[cfg(test)]

@@ -137,7 +137,7 @@ impl Places {
 }
 
 /// Whether a path is a folder, or below it. Both are the bytes of a [`VolumePath`].
-pub(super) fn contains(folder: &[u8], path: &[u8]) -> bool {
+pub(crate) fn contains(folder: &[u8], path: &[u8]) -> bool {
     path.strip_prefix(folder)
         .is_some_and(|rest| rest.is_empty() || rest.starts_with(b"/"))
 }

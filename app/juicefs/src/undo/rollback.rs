@@ -10,6 +10,7 @@ use pitr_volume::path::VolumePath;
 use super::MAX_NAMES;
 use super::archive::is_working_path;
 use super::plan::Slot;
+use crate::bursts::places;
 use crate::diff::Differences;
 use crate::model::names::Names;
 use crate::model::tree::Tree;
@@ -38,7 +39,8 @@ impl<'a> Scope<'a> {
         loop {
             if let Some(above) = self.names[0].of_folder(folder).await? {
                 let path = below.iter().rev().fold(above, |path, name| path.join(name));
-                let is_inside = |top: &VolumePath| path.names().starts_with(&top.names());
+                let is_inside =
+                    |top: &VolumePath| places::contains(top.as_bytes(), path.as_bytes());
                 return Ok(self.paths.iter().any(is_inside) && !is_working_path(&path));
             }
             let Some(name) = self.names[1].of(folder).await?.pop() else {

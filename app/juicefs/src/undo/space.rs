@@ -11,6 +11,7 @@ use super::MAX_NAMES;
 use super::changes::Changes;
 use super::mounted::{Handle, Mounted};
 use super::planner::Planner;
+use crate::bursts::places;
 
 /// The folders and records of an undo, and what its plan has for each name.
 const JOURNAL: Usage = Usage {
@@ -130,7 +131,7 @@ pub(super) fn shortage(
     }
     for (inode, quota, growth) in quotas {
         // What is staged or moved aside stays within the quota of a folder above `home`, and its free space includes that quota.
-        let is_outside = |it: &Handle| !home.path.names().starts_with(&it.path.names());
+        let is_outside = |it: &Handle| !places::contains(it.path.as_bytes(), home.path.as_bytes());
         let Some(folder) = mount.folder(*inode)?.filter(|it| is_outside(it)) else {
             continue;
         };

@@ -59,7 +59,6 @@ impl Rig {
             .await
             .unwrap();
         let shared = Arc::new(Leadership {
-            has_seen_removal: Default::default(),
             began: Instant::now(),
             pd,
             etcd,

@@ -11,6 +11,7 @@ use pitr_volume::keys::{Attributes, Kind, Part};
 use pitr_volume::path::VolumePath;
 
 use super::Run;
+use crate::bursts::places;
 use crate::diff::{self, Detail, Difference, Differences, FileDifference};
 use crate::undo::archive::{self, is_working_path};
 use crate::undo::changes::Changes;
@@ -48,7 +49,7 @@ pub(super) struct Covered {
 
 impl Covered {
     fn contains(&self, path: &VolumePath) -> bool {
-        let is_inside = |top: &VolumePath| path.names().starts_with(&top.names());
+        let is_inside = |top: &VolumePath| places::contains(top.as_bytes(), path.as_bytes());
         self.tops.iter().any(is_inside) && !is_working_path(path)
     }
 
