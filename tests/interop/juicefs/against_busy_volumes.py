@@ -97,6 +97,7 @@ class BusyFolders(AccidentTest):
     def run_accident(self, top: str, harm: str, chance: random.Random) -> None:
         folders = [top, f"{top}/a", f"{top}/a/b"][: chance.randint(1, 3)]
         old = [f"{chance.choice(folders)}/old-{number}.txt" for number in range(12)]
+        chance.shuffle(old)
         for folder in folders:
             (self.root / folder[1:]).mkdir()
         for path in old:
@@ -110,9 +111,16 @@ class BusyFolders(AccidentTest):
         self.volume.pause()
         work(10)
         earlier = set(application.written)
-        for path in chance.sample(old, 6):
+        for path in old[:6]:
             subprocess.run(["bash", "-c", harm], env={**os.environ, "file": str(self.root / path[1:])}, check=True)
             work(chance.randint(2, 8))
+            # The log cannot distinguish a valid change from an accident of the same kind.
+            if path == old[1] and "shred" not in harm:
+                (self.root / old[6][1:]).write_text("edited")
+                model[old[6].encode()] = hashlib.sha256(b"edited").digest(), model[old[6].encode()][1]
+            elif path == old[3]:
+                (self.root / old[7][1:]).rename(self.root / top[1:] / "final.txt")
+                model[f"{top}/final.txt".encode()] = model.pop(old[7].encode())
         during = set(application.written) - earlier
         self.settle()
 

@@ -299,7 +299,7 @@ impl Burst {
         if other.is_routine {
             return is_alike && !other.is_temporary && apart <= PAUSE.max(self.longest_pause * 2);
         }
-        (is_alike && apart <= MAX_PAUSE) || (is_related && apart.is_zero())
+        (is_alike && apart <= MAX_PAUSE) || (is_related && apart <= PAUSE)
     }
 
     /// Whether another burst could as well be the accident.

@@ -2,13 +2,14 @@
 //!
 //! 1. The losses of each pattern are cut into runs at every pause.
 //! 2. A run continues an earlier one across a pause if both look alike: a slow program, or one that was interrupted.
-//! 3. Series of different patterns join if they happen together as those of one program would.
+//! 3. Series of different patterns join if they happen together and have the same files, or are recognized as those of one program.
 //! 4. A group is divided where it destroys something that is newer than its start, because no point in time has both.
 //!
 //! Losses that look like ordinary work take no part in that, so they cannot connect others. A group takes those that fit into it, and the
 //! rest form groups of their own.
 
 use std::cmp::Reverse;
+use std::collections::HashSet;
 use std::mem;
 use std::time::Duration;
 
@@ -288,12 +289,10 @@ impl<'c> Series<'c> {
         if self.pattern == other.pattern || !are_related(self.folder, other.folder) {
             return false;
         }
-        let is_nested =
-            contains(small.folder, large.folder) || contains(large.folder, small.folder);
         for (earlier, later) in [(small, large), (large, small)] {
             let deletes = matches!(later.pattern, Pattern::Deleted | Pattern::Converted(_));
             if deletes && earlier.last.end < later.start {
-                return earlier.leads_to(changes, later, is_nested);
+                return earlier.leads_to(changes, later);
             }
         }
         if small.begins_with_file_of(changes, large) {
@@ -304,30 +303,40 @@ impl<'c> Series<'c> {
             return false;
         }
         // A synchronization deletes and replaces, in any proportion.
-        let is_synchronization = |one: Pattern, other: Pattern| match (one, other) {
-            (Pattern::Synced, Pattern::Deleted | Pattern::Permissions) => true,
-            (Pattern::Deleted, Pattern::Replaced | Pattern::Rewritten) => is_nested,
-            _ => false,
+        let is_synchronization = |one: Pattern, other: Pattern| {
+            one == Pattern::Synced && matches!(other, Pattern::Deleted | Pattern::Permissions)
         };
-        2 * small.losses.len() >= large.losses.len()
-            || is_synchronization(small.pattern, large.pattern)
+        is_synchronization(small.pattern, large.pattern)
             || is_synchronization(large.pattern, small.pattern)
+            || (2 * small.losses.len() >= large.losses.len() && small.shares_cause(changes, large))
     }
 
     /// Whether these changes belong to the deletions that follow them. Otherwise they are the last work on those files, and must survive.
-    fn leads_to(&self, changes: &Changes<'_>, deletions: &Self, is_nested: bool) -> bool {
-        let first = &changes.losses[self.losses[0]];
-        let survivor = changes.activity.links[first.substitute.unwrap_or(first.link)].inode;
-        let is_deleted = |loss: &usize| changes.link(&changes.losses[*loss]).inode == survivor;
+    fn leads_to(&self, changes: &Changes<'_>, deletions: &Self) -> bool {
         let is_mass = self.losses.len() >= 3 && 2 * self.losses.len() >= deletions.losses.len();
         match (self.pattern, deletions.pattern) {
             (Pattern::Permissions, _) => false,
             (Pattern::Synced, Pattern::Deleted) => true,
-            (Pattern::Replaced | Pattern::Rewritten, Pattern::Deleted) if !is_mass => {
-                is_nested && !deletions.losses.iter().any(is_deleted)
-            }
-            _ => is_mass,
+            _ => is_mass && self.shares_cause(changes, deletions),
         }
+    }
+
+    /// Whether more than the time connects two series: only their suffixes differ, or they have mostly the same files. Other changes may
+    /// be valid work, which an undo would take away.
+    fn shares_cause(&self, changes: &Changes<'_>, other: &Self) -> bool {
+        if self.pattern.family() == other.pattern.family() {
+            return true;
+        }
+        let inodes = |loss: &usize| {
+            let loss = &changes.losses[*loss];
+            [loss.link, loss.substitute.unwrap_or(loss.link)]
+                .map(|link| changes.activity.links[link].inode)
+        };
+        let own: HashSet<_> = self.losses.iter().flat_map(inodes).collect();
+        let shared = (other.losses.iter())
+            .filter(|loss| inodes(loss).iter().any(|inode| own.contains(inode)))
+            .count();
+        2 * shared > self.losses.len().min(other.losses.len())
     }
 
     /// Whether the other series has harmed the first file of this one at the same time, and is not merely its next user.

@@ -551,6 +551,46 @@ fn the_last_work_on_files_is_no_part_of_their_deletion_even_without_a_pause() {
 }
 
 #[test]
+fn other_kinds_of_changes_to_other_files_are_no_part_of_an_accident_but_are_reported() {
+    type Work = fn(&mut Volume, &str);
+    let overwrite: Work = |volume, path| volume.write(path, 0, 100);
+    let rename: Work = |volume, path| volume.rename(path, &path.replace("photo-", "picture-"));
+    let save: Work = |volume, path| {
+        volume.put("/photos/draft", 0o644);
+        volume.rename("/photos/draft", path);
+    };
+    for (accident, valid) in [
+        (Accident::Remove, overwrite),
+        (Accident::Remove, rename),
+        (Accident::Remove, save),
+        (Accident::Gzip, overwrite),
+        (Accident::Overwrite, Volume::remove),
+        (Accident::Overwrite, rename),
+    ] {
+        // The valid work is done before the victims at these positions.
+        for positions in [&[0][..], &[4], &[0, 0, 0, 0], &[1, 2, 4, 5, 7]] {
+            let mut volume = Volume::with_photos(1, 13);
+            volume.wait(DAY_MS);
+            let files = volume.list("/photos", FILE);
+            let (victims, others) = files.split_at(8);
+            let inodes = Vec::from_iter(files.iter().map(|path| volume.paths[path]));
+            for (position, victim) in victims.iter().enumerate() {
+                for (_, path) in (positions.iter().zip(others)).filter(|it| *it.0 == position) {
+                    valid(&mut volume, path);
+                }
+                volume.harm(accident, position, victim);
+            }
+
+            let choice = volume.choice("/photos");
+            let case = format!("{accident:?}, {positions:?}: {choice:?}");
+            let included = inodes.iter().filter(|inode| choice.burst.includes(**inode));
+            assert!(included.eq(&inodes[..8]), "{case}");
+            assert!(choice.alternatives[0].includes(inodes[8]), "{case}");
+        }
+    }
+}
+
+#[test]
 fn a_larger_cleanup_of_new_files_does_not_hide_an_accident_whatever_their_names() {
     let mut volume = Volume::with_photos(1, 12);
     volume.pause();
