@@ -3,10 +3,19 @@
 use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
 
-use pitr_capture::{BoxError, CaptureError, Config, Feed, Subscription, SubscriptionError};
+use pitr_capture::{
+    BoxError, CaptureError, Clients, Config, Feed, Subscription, SubscriptionError, members,
+};
+use pitr_cluster::net::{normalize, store_channel};
+use pitr_cluster::tls::{Security, TlsConfig};
 use pitr_format::key_version::KeyVersion;
 use pitr_format::{Cf, EncodedRange, OpKind, RecordBatch, Ts};
 use pitr_observer::{Env, RegionMeta};
+use pitr_playground::certificates::Authority;
+use pitr_proto::logbackup::log_backup_client::LogBackupClient;
+use pitr_proto::logbackup::{
+    FlushNowRequest, GetLastFlushTsOfRegionRequest, SubscribeFlushEventRequest,
+};
 use tokio::runtime::Runtime;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
@@ -14,6 +23,7 @@ use tokio::task::JoinHandle;
 use crate::command::tikv_pitr;
 use crate::encryption::files_below;
 use crate::system::{Client, Cluster, Sidecar, Storage, wait_until};
+use crate::tls::Site;
 
 const MEMORY: usize = 32 << 20;
 
@@ -32,8 +42,13 @@ struct Session {
 
 impl Store {
     fn join(cluster: &Cluster) -> Self {
+        Store::join_with(cluster, Security::default())
+    }
+
+    fn join_with(cluster: &Cluster, security: Security) -> Self {
         let store_id = Client::of(cluster).region_of(b"a").leader_store();
         let mut config = Config::new(cluster.pds(), store_id, ([127, 0, 0, 1], 0).into());
+        config.security = security;
         config.settings.flush_interval = Duration::from_millis(500);
         let (started, sessions) = channel();
         let source = move |feed| {
@@ -306,4 +321,39 @@ fn a_future_time_and_a_late_commit_are_refused() {
         Err(SubscriptionError::LateCommit(_))
     ));
     store.stop();
+}
+
+#[test]
+fn the_listener_of_a_store_answers_only_allowed_names() {
+    let site = Site::new(&Authority::new().unwrap());
+    let (cluster, archive) = (site.start_with(|_| {}), Storage::new());
+    let security = Security::load(TlsConfig {
+        cert_allowed_cn: vec!["person".to_owned()],
+        ..site.config("sidecar")
+    });
+    let store = Store::join_with(&cluster, security.unwrap());
+    cluster.log_start(&archive.url()).json();
+    let _session = store.next_session();
+
+    store.runtime.block_on(async {
+        let clients = Clients::connect(&cluster.pds(), &cluster.security()).await;
+        let mut stores = members::stores(&clients.unwrap()).await.unwrap();
+        let address = stores.remove(0).sidecar.unwrap().log_backup_address;
+        for (security, is_allowed) in [
+            (Security::load(site.config("person")).unwrap(), true),
+            (Security::load(site.config("cluster")).unwrap(), false),
+            (Security::default(), false),
+        ] {
+            let url = normalize(&security, &address).unwrap();
+            let mut client = LogBackupClient::new(store_channel(&security, &url).unwrap());
+            let last_flush = GetLastFlushTsOfRegionRequest::default();
+            let subscription = SubscribeFlushEventRequest::default();
+            let answers = [
+                (client.get_last_flush_ts_of_region(last_flush).await).is_ok(),
+                client.subscribe_flush_event(subscription).await.is_ok(),
+                client.flush_now(FlushNowRequest {}).await.is_ok(),
+            ];
+            assert_eq!(answers, [is_allowed; 3], "{url}");
+        }
+    });
 }

@@ -4,6 +4,7 @@
 mod certificates;
 mod load;
 mod published;
+mod scheduling;
 
 use std::time::{Duration, Instant};
 
