@@ -157,9 +157,9 @@ bench-polling: bench-build
 	$(BENCHMARK).polled_volume $(FLAGS)
 
 # Compares `restore point` with that of BR on the same log of a TiDB, on the tikv-server in TIKV_SERVER. BENCH=table_export instead compares
-# `tables export` with `br restore point` of that table and Dumpling; FLAGS=--help then lists the options.
+# `tables export` with `br restore point` of that table and Dumpling, and BENCH=table_undo an undo with its UPDATE; FLAGS=--help then lists the options.
 bench-br: bench-build
-	scripts/interop build pd br tidb dumpling pdfront
+	scripts/interop build pd br tidb dumpling pdfront mysql
 	$(BENCHMARK).$(or $(BENCH),br_restore) $(FLAGS)
 
 bench-empty-range: bench-build

@@ -8,7 +8,7 @@ import sys
 import unittest
 
 from harness.workplace import ROOT, TARGET
-from interop.benchmarks import cluster, large_volume, operator_scale, scale, table_export
+from interop.benchmarks import cluster, large_volume, operator_scale, scale, table_export, table_undo
 from interop.launchers.programs import program
 
 SHORT_OVERHEAD = "--rounds", "1", "--seconds", "10"
@@ -35,7 +35,7 @@ class RealCluster(unittest.TestCase):
         self.assertEqual(printed.getvalue().count("times the baseline"), 7 * printed.getvalue().count("SHA instructions"))
 
 
-class TableExport(unittest.TestCase):
+class TableBenchmarks(unittest.TestCase):
     peer = "tidb"
     limit_seconds = 1800
 
@@ -43,6 +43,11 @@ class TableExport(unittest.TestCase):
         with contextlib.redirect_stdout(io.StringIO()) as printed:
             table_export.main(["--table-megabytes", "1", "--gigabytes", "0.02", "--runs", "1", "--program", str(TARGET / "tikv-pitr")])
         self.assertEqual(printed.getvalue().count("times as fast"), 1)
+
+    def test_the_undo_is_compared_with_the_update(self) -> None:
+        with contextlib.redirect_stdout(io.StringIO()) as printed:
+            table_undo.main(["--rows", "2000", "--program", str(TARGET / "tikv-pitr")])
+        self.assertEqual(printed.getvalue().count("times as long"), 1)
 
 
 class OperatorScale(unittest.TestCase):
