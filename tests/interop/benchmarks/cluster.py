@@ -23,7 +23,7 @@ from harness.txn_client import TxnClient
 from harness.workplace import START_SECONDS, Failure, Workplace, wait_until
 from interop.benchmarks import overhead
 from interop.benchmarks.bare_restore import BareRestore
-from interop.benchmarks.cost import HEADER, Cost, measured, run
+from interop.benchmarks.cost import HEADER, Cost, measured, median, run
 from interop.launchers.programs import program
 from interop.launchers.tidb import TidbCluster
 from interop.launchers.tikv_stores import LOG_START_FLAGS, TikvCluster, version
@@ -48,7 +48,7 @@ class Bench:
         self.fifth = max(int(args.gb * 1e9 / row_bytes / 5), 2)
         self.archive: pathlib.Path = place.path("archive")
         self.url = f"local://{self.archive}"
-        self.targets, self.cases = 0, args.only
+        self.targets, self.cases, self.runs = 0, args.only, range(args.runs)
         self.is_builtin = mode == "builtin"
         self.source = self.start(TikvCluster(place, "source", own_log_backup=self.is_builtin))
         if args.regions:
@@ -159,19 +159,27 @@ class Bench:
             raise Failure(f"the restored data has the digest {self.last_scan.output.strip()}, and the source {expected.strip()}")
         return cost
 
-    def baseline(self, snapshot: pathlib.Path) -> Cost:
+    def bare_restore(self, snapshot: pathlib.Path) -> Cost:
         with self.target() as target:
             driver = BareRestore(target.pd, snapshot)
             with measured(target.process) as cost:
                 driver.restore()
                 driver.compare_checksums()
+        return cost
+
+    def br_restore(self, snapshot: pathlib.Path) -> Cost:
+        with self.target(TidbCluster) as target, measured(target.tikv.process) as cost:
+            flags = "--check-requirements=false", "--log-file", self.place.path("br.log")
+            cost.own_cpu = run(program("br"), "restore", "txn", "-u", target.pd, "-s", f"local://{snapshot}", *flags).own_cpu
+            BareRestore(target.pd, snapshot).compare_checksums()
+        return cost
+
+    def baseline(self, snapshot: pathlib.Path) -> Cost:
+        cost = median(self.bare_restore(snapshot) for _ in self.runs)
         cost.show("baseline: Download, ingest and checksum")
         if not os.environ.get("BR"):
             return cost
-        with self.target(TidbCluster) as target, measured(target.tikv.process) as of_br:
-            flags = "--check-requirements=false", "--log-file", self.place.path("br.log")
-            of_br.own_cpu = run(program("br"), "restore", "txn", "-u", target.pd, "-s", f"local://{snapshot}", *flags).own_cpu
-            BareRestore(target.pd, snapshot).compare_checksums()
+        of_br = median(self.br_restore(snapshot) for _ in self.runs)
         of_br.show("baseline: `br restore txn` and checksum")
         return min(cost, of_br, key=lambda cost: cost.seconds)
 
@@ -246,12 +254,12 @@ class Bench:
         }
         for case, (title, at, expected, flags) in restores.items():
             if case in self.cases:
-                cost = self.compared_restore(at, expected, *flags)
+                cost = median(self.compared_restore(at, expected, *flags) for _ in self.runs)
                 show_restore(f"restore point, {title}", cost, baseline, f"; read {cost.bytes_read / size_of(whole):.2%}" if flags else "")
                 if case == "appended":
                     self.last_scan.show("  for comparison, one scan of the result by client-go")
         if "unsummarized" in self.cases:
-            cost = self.compared_restore(appended, before, has_summaries=False)
+            cost = median(self.compared_restore(appended, before, has_summaries=False) for _ in self.runs)
             show_restore("restore point, a fifth appended, without summaries", cost, baseline)
             if self.released:
                 with self.target() as target:
@@ -299,6 +307,8 @@ def main(argv: list[str] | None = None) -> None:
     parser.add_argument("--row-bytes", type=int, nargs="+", default=[1000, 139])
     parser.add_argument("--mode", nargs="+", choices=MODES, default=list(MODES), help="who writes the log")
     parser.add_argument("--only", nargs="+", choices=CASES, default=CASES, metavar="CASE", help=f"some of: {', '.join(CASES)}")
+    parser.add_argument("--runs", type=int, default=3, help="of each restore and baseline; the median is shown")
+    parser.add_argument("--without-sha", action="store_true", help="hide the SHA instructions of the processor")
     overhead.add_arguments(parser)
     args = parser.parse_args(argv)
     if "overhead" in args.only:
@@ -306,18 +316,16 @@ def main(argv: list[str] | None = None) -> None:
     if set(args.only) == {"overhead"}:
         return
 
-    has_sha = "sha_ni" in pathlib.Path("/proc/cpuinfo").read_text().split()
-    for is_masked in [False, True] if has_sha else [False]:
-        if is_masked:
-            os.environ.update(WITHOUT_SHA)
-        for row_bytes, mode in itertools.product(args.row_bytes, args.mode):
-            sha = "with" if has_sha and not is_masked else "without"
-            print(f"\n{args.gb} GB in rows of {row_bytes} bytes, {MODES[mode]}, {sha} SHA instructions; {version()}")
-            if set(args.only) - {"audit", "overhead"}:
-                # Released versions use the instructions whatever the mask is.
-                measure(args, mode, row_bytes, None if is_masked else os.environ.get("PITR_RELEASED"), Bench.run)
-            if "audit" in args.only:
-                measure(args, mode, row_bytes, None, Bench.audit)
+    has_sha = "sha_ni" in pathlib.Path("/proc/cpuinfo").read_text().split() and not args.without_sha
+    if args.without_sha:
+        os.environ.update(WITHOUT_SHA)
+    for row_bytes, mode in itertools.product(args.row_bytes, args.mode):
+        print(f"\n{args.gb} GB in rows of {row_bytes} bytes, {MODES[mode]}, {'with' if has_sha else 'without'} SHA instructions; {version()}")
+        if set(args.only) - {"audit", "overhead"}:
+            # Released versions use the instructions whatever the mask is.
+            measure(args, mode, row_bytes, None if args.without_sha else os.environ.get("PITR_RELEASED"), Bench.run)
+        if "audit" in args.only:
+            measure(args, mode, row_bytes, None, Bench.audit)
 
 
 if __name__ == "__main__":

@@ -7,7 +7,7 @@ import pathlib
 import subprocess
 import tempfile
 import time
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import Any
 
 from harness.workplace import Failure
@@ -29,6 +29,12 @@ class Cost:
 
     def show(self, name: str, remark: str = "") -> None:
         print(f"{name:58} {self.seconds:8.1f} {self.own_cpu:9.1f} {self.store_cpu:8.1f} {self.peak_mib or '':5}  {remark}".rstrip(), flush=True)
+
+
+def median(runs: Iterable[Cost]) -> Cost:
+    """Returns the run with the median duration, and the highest memory of all."""
+    costs = sorted(runs, key=lambda cost: cost.seconds)
+    return dataclasses.replace(costs[(len(costs) - 1) // 2], peak_mib=max(cost.peak_mib for cost in costs))
 
 
 @contextlib.contextmanager

@@ -4,13 +4,12 @@ import argparse
 import json
 import pathlib
 import shutil
-import statistics
 import tempfile
 import zlib
 
 from harness.ports import free_port
 from harness.workplace import TARGET, Failure, Workplace, say, wait_until
-from interop.benchmarks.cost import HEADER, Cost, run
+from interop.benchmarks.cost import HEADER, Cost, median, run
 from interop.launchers.programs import program
 from interop.launchers.tidb import TidbCluster
 from interop.launchers.tikv_stores import version
@@ -105,10 +104,7 @@ class Benchmark:
                 flags = "--to", folder, *time, "--temp-dir", temp, "--wait=0s", "--json"
                 costs.append(run("env", f"XDG_CACHE_HOME={temp}", self.args.program, "tables", "export", "test.orders", "-s", self.guide.archive, *flags))
             self.check("tikv-pitr", folder, expected)
-        seconds = statistics.median_low(cost.seconds for cost in costs)
-        median = next(cost for cost in costs if cost.seconds == seconds)
-        median.peak_mib = max(cost.peak_mib for cost in costs)
-        return median
+        return median(costs)
 
     def restore_and_dump(self, at: int, backup: str, expected: tuple[int, int]) -> float:
         """Returns the seconds of both commands. The start of the empty cluster is not counted."""

@@ -98,11 +98,15 @@ class Deployment:
     def status(self) -> str:
         return self.run("status", "-u", self.pd, "--verbose")[1]
 
+    def tasks(self) -> Any:
+        """There is none while `serve` registers the task again."""
+        return json.loads(self.place.tikv_pitr("log", "status", "-u", self.pd, "--json", ends=(0, 21, 22)))["tasks"]
+
     def task(self) -> Any:
-        return json.loads(self.place.tikv_pitr("log", "status", "-u", self.pd, "--json", ends=(0, 21, 22)))["tasks"][0]
+        return self.tasks()[0]
 
     def offers(self, at: int) -> bool:
-        return any(period["from"]["tso"] <= at <= period["to"]["tso"] for period in self.task().get("restorable", []))
+        return any(period["from"]["tso"] <= at <= period["to"]["tso"] for task in self.tasks() for period in task.get("restorable", []))
 
     def has_snapshot_after(self, at: int) -> bool:
         return any(int(file.parent.name) > at for file in self.archive.glob("bases/*/backupmeta"))
