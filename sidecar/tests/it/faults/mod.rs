@@ -311,12 +311,12 @@ fn page() -> PathBuf {
 const HEAD: &str = "\
 # What you see when something fails
 
-A part of what each place says, and after how long `status` does, with a flush interval of 10 s. `status` and `check` are asked with `-u PD`, the admin page
-and `/healthz` at a process that still runs. A test stages every fault and compares the texts. Nothing is lost in any of them while GC is held.
+The table quotes a part of each message, and shows how soon `status` reports the fault with a flush interval of 10 s. `status` and `check` are run with `-u PD`. The status page
+and `/healthz` are those of a process that is still running. A test causes every fault and compares the texts. None of them loses data while GC is blocked.
 
 If the disk of `temp-path` is full, all of these places say so within 10 s too, and `TikvPitrDisk` fires.
 
-| Fault | Who writes the log | `status` | `check` | Admin page | `/healthz` | [Alert](alerts.md) | After |
+| Fault | Who writes the log | `status` | `check` | Status page | `/healthz` | [Alert](alerts.md) | After |
 |---|---|---|---|---|---|---|--:|
 ";
 
