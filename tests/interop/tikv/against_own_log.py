@@ -66,6 +66,8 @@ class Faults(WithOwnLog):
         end(minio.process, signal.SIGTERM)
         keys, minio.KEY = minio.KEY, "anotherkey"
         minio.start()
+        # An idle TiKV 7.5 has nothing to flush, so it would never give up.
+        self.write(b"refused")
         self.wait_status("permission denied")
         self.assertIn("permission denied", self.say("check")[0])
         wait_until("the next reading of `serve`", 60, lambda: "permission denied" in self.page("/healthz"))
