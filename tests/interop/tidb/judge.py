@@ -6,6 +6,7 @@ With `--port`, the exports are also loaded into that TiDB. This drops its databa
 """
 
 import argparse
+import calendar
 import collections
 import concurrent.futures
 import contextlib
@@ -262,8 +263,14 @@ class Judge:
                 subject = f"script for {state.name} ({state.label}; {state.at}) as {format}"
                 with self.checking(subject), self.export(state, format) as (dump, _), Session(port) as session:
                     session.run(f"DROP DATABASE IF EXISTS {quoted(name)}")
-                    run_client("sh", dump.folder / "load.sh", port=port)
-                    self.compare(port, subject, state)
+                    try:
+                        run_client("sh", dump.folder / "load.sh", port=port)
+                    except Failure as failure:
+                        if "invalid dates" not in str(failure) or format != "csv" or not has_invalid_dates(state):
+                            raise
+                        same("the database after a refusal", None, session.database(name))
+                    else:
+                        self.compare(port, subject, state)
 
         self.for_each(states, check)
 
@@ -281,6 +288,13 @@ class Judge:
 
 def name_of(state: State) -> str:
     return quoted(state.name, *filter(None, [state.table]))
+
+
+def has_invalid_dates(state: State) -> bool:
+    tables = selected(state).values()
+    dates = (value for table in tables for row in table.rows for column, value in zip(table.columns, row, strict=True) if column.type.startswith("date"))
+    parts = {tuple(map(int, value[:10].split(b"-"))) for value in dates if value}
+    return any(not month or not 1 <= day <= calendar.monthrange(year or 4, month)[1] for year, month, day in parts - {(0, 0, 0)})
 
 
 def selected(state: State) -> dict[str, Table]:

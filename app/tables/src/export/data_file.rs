@@ -96,6 +96,8 @@ pub(super) struct DataFile {
     pub retyped_documents: u64,
     /// Timestamps whose text is also that of another point in time.
     pub ambiguous_times: u64,
+    /// In CSV, the dates that are not in the calendar. TiDB's `LOAD DATA` replaces them with zero in every SQL mode.
+    pub invalid_dates: u64,
 }
 
 /// A [`DataFile`] that is being written. After an error, the file is unusable.
@@ -121,6 +123,7 @@ impl<'a> Writer<'a> {
                 bytes: 0,
                 retyped_documents: 0,
                 ambiguous_times: 0,
+                invalid_dates: 0,
             },
         })
     }
@@ -149,6 +152,7 @@ impl<'a> Writer<'a> {
             if matches!(&value, Value::Json(json) if !json.survives_as_text()) {
                 written.retyped_documents += 1;
             }
+            written.invalid_dates += u64::from(layout.dialect.is_some() && is_invalid_date(&value));
             if layout.decoder.columns()[column].is_timestamp() {
                 written.ambiguous_times += u64::from(layout.timestamps.is_ambiguous(&value));
                 value = layout.timestamps.convert(&value).unwrap_or(value);
@@ -192,6 +196,19 @@ impl<'a> Writer<'a> {
         self.buffer.clear();
         Ok(())
     }
+}
+
+/// Returns whether it has a date such as `2023-02-31` or `2024-00-00`. The zero date does not count.
+fn is_invalid_date(value: &Value<'_>) -> bool {
+    const ZERO: &str = "0000-00-00";
+    if !matches!(value, Value::DateTime(_)) {
+        return false;
+    }
+    let text = value.text().unwrap_or_default();
+    let date = text
+        .get(..ZERO.len())
+        .and_then(|it| str::from_utf8(it).ok());
+    date.is_some_and(|date| date != ZERO && date.parse::<jiff::civil::Date>().is_err())
 }
 
 /// The failure for a definition or a row at `place` that cannot be written.

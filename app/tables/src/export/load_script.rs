@@ -26,13 +26,15 @@ cd "$(dirname "$0")"
 
 /// SQL cannot raise an error, so the message is the name of a missing column.
 const INCOMPLETE: &str = "The load is incomplete: a table does not have the rows of the export";
+const INVALID_DATES: &str = "Nothing is loaded: TiDB would change the invalid dates in these CSV files. Export as SQL instead";
 
 /// See the module.
 pub(super) struct LoadScript {
     format: Format,
     /// All files that it reads.
     files: Vec<String>,
-    /// The commands that print the SQL: for the database, for each kind of schema file, for the rows, and for their count.
+    /// The commands that print the SQL: for a check of the server, for the database, for each kind of schema file, for the rows, and for their count.
+    server_check: String,
     database: String,
     schemas: BTreeMap<usize, String>,
     rows: String,
@@ -46,11 +48,17 @@ impl LoadScript {
         LoadScript {
             format,
             files: vec![file.to_owned()],
+            server_check: String::new(),
             database: print_file(file) + &print(&selection),
             schemas: BTreeMap::new(),
             rows: String::new(),
             counts: String::new(),
         }
+    }
+
+    /// For files with [invalid dates](super::data_file::DataFile::invalid_dates).
+    pub fn refuse_tidb(&mut self) {
+        self.server_check = fail_if("VERSION() LIKE '%TiDB%'", INVALID_DATES);
     }
 
     pub fn add_schema(&mut self, suffix: &str, file: &str) {
@@ -92,11 +100,10 @@ impl LoadScript {
     pub fn finish(self) -> String {
         let files: Vec<_> = self.files.iter().map(|file| path(file)).collect();
         let schemas: String = self.schemas.into_values().collect();
-        let (database, rows, counts) = (self.database, self.rows, self.counts);
+        let database = self.server_check + &self.database;
+        let (rows, counts) = (self.rows, self.counts);
         // `LOAD DATA LOCAL` only warns of a row that it skips, and the client does not notice the end of a truncated file.
-        let check = print(&format!(
-            "SET @statement = IF(@incomplete, 'DO `{INCOMPLETE}`', 'DO 0'); PREPARE conditional FROM @statement;"
-        ));
+        let check = fail_if("@incomplete", INCOMPLETE);
         let local_files = if self.format == Format::Sql {
             ""
         } else {
@@ -113,6 +120,12 @@ impl LoadScript {
             print("SET @incomplete = FALSE;"),
         )
     }
+}
+
+fn fail_if(condition: &str, message: &str) -> String {
+    print(&format!(
+        "SET @statement = IF({condition}, 'DO `{message}`', 'DO 0'); PREPARE conditional FROM @statement;"
+    ))
 }
 
 fn path(file: &str) -> String {

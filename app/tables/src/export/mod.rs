@@ -227,6 +227,9 @@ pub async fn run(
             staging.add_data(name.clone(), file.path.clone());
             files.push(name);
         }
+        if data.iter().any(|file| file.invalid_dates > 0) {
+            script.refuse_tidb();
+        }
         script.add_rows(
             &table,
             &request.timestamps(&table),
@@ -294,6 +297,13 @@ fn warnings_of(
         warnings.push(format!(
             "{name}: {} in an hour that the zone has twice may be loaded an hour off; use `--time-zone` with an offset, or omit it",
             counted(ambiguous, "TIMESTAMP value")
+        ));
+    }
+    let invalid: u64 = data.iter().map(|file| file.invalid_dates).sum();
+    if invalid > 0 && request.format.is_loadable() {
+        warnings.push(format!(
+            "{name} has {} such as 2023-02-31, which TiDB cannot load from CSV; use `--format sql`",
+            counted(invalid, "invalid date")
         ));
     }
     if request.zone.is_none() && request.format.is_loadable() && depends_on_zone(&table.info) {
