@@ -33,7 +33,7 @@ def measure(place: Workplace, args: argparse.Namespace) -> None:
             session.run("UPDATE test.orders SET state = 'wrong', total = total + 1")
         commit = json.loads(session.value("SELECT @@tidb_last_txn_info"))["commit_ts"]
         guide.wait_offered()
-        flags = "--transaction", commit, "--to", file, "-s", guide.archive, "--temp-dir", place.path("temp"), "--wait=0s"
+        flags = "--transaction", commit, "--to", file, "-s", guide.archive, "--wait=0s"
         writing = run("env", f"XDG_CACHE_HOME={place.path('cache')}", args.program, "tables", "undo", *flags)
         client = "--no-defaults", "--comments", "-h", "127.0.0.1", "-P", guide.source.port, "-u", "root", "--batch", "--skip-column-names"
         loading = run("sh", "-c", 'exec "$@" <"$0"', file, f"{program('mysql')}/mysql", *client, store=store)

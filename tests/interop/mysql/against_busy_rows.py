@@ -159,6 +159,16 @@ class BusyRows(WithRows):
         self.mirror.publish()
         self.assertEqual(self.mirror.rows, old | wrong)
 
+    def test_a_statement_with_many_rows_skips_those_that_were_changed_after_the_archive(self) -> None:
+        self.fill()
+        old = self.mirror.read(PARENT)
+        self.undo(self.mirror.run(f"UPDATE {PARENT} SET value = value * -7 - id"), [])
+        self.assertIn("ELT(", self.file.read_text())
+        self.mirror.writer.run(f"UPDATE {PARENT} SET views = views + 10 WHERE id = 2", f"UPDATE {PARENT} SET views = NULL WHERE id = 3")
+        self.assertEqual(run_undo(self.file, self.port), (ROWS - 2, 2))
+        self.mirror.writer.run(f"UPDATE {PARENT} SET views = -1 WHERE id = 3")
+        self.assertEqual({row.id for key, row in self.mirror.read(PARENT).items() if row != old[key]}, {2, 3})
+
     def test_a_generated_day_survives_an_export_in_each_format_and_zone(self) -> None:
         self.fill()
         expected = self.mirror.read(PARENT)

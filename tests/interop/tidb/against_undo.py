@@ -102,6 +102,24 @@ def of_types() -> Case:
     return Case("types", ";".join(setup), ";".join(wrong))
 
 
+def of_many_rows() -> Case:
+    """Statements with many rows have another form. Each value is in a guard, an assignment and a DELETE, and later work changes some rows."""
+    setup, wrong, later = [], [], []
+    for group, kinds in schemas.TYPES.items():
+        columns = ", ".join(f"c{number} {kind} NULL" for number, kind in enumerate(kinds))
+        count, table = max(20, *map(len, kinds.values())), quoted(group)
+        rows = [", ".join(values[row % len(values)] for values in kinds.values()) for row in range(count)] + [", ".join(["NULL"] * len(kinds))]
+
+        def insert(step: int, table: str = table, rows: list[str] = rows) -> str:
+            return f"INSERT IGNORE INTO {table} VALUES " + ", ".join(f"({step * 1000 + id}, {step}, {row})" for id, row in enumerate(rows))
+
+        cleared = ", ".join(f"c{number} = NULL" for number in range(len(kinds)))
+        setup += [f"CREATE TABLE {table} (id INT PRIMARY KEY, n INT, {columns})", insert(0), insert(1)]
+        wrong += [f"UPDATE {table} SET n = id + 4 WHERE n = 0", f"UPDATE {table} SET {cleared} WHERE n = 1", insert(2)]
+        later += [f"UPDATE {table} SET n = -1 WHERE id = 3"]
+    return Case("many_rows", ";".join(setup), ";".join(wrong), ";".join(later), unarchived=";".join(later), skipped=len(later))
+
+
 def of_names() -> Case:
     table, column = quoted("a`b';\n-- \\"), quoted("中 */ ?\"'")
     rows = ", ".join(f"({step}, {value})" for value in schemas.TEXTS for step in range(2))
@@ -136,6 +154,7 @@ CASES = [
     of_guard("bit", "BIT(64)", "x'ffffffffffffffff'", "x'fffffffffffffffe'"),
     of_guard("timestamp", "TIMESTAMP(6)", "'2024-10-27 01:30:00.000001'", "'2024-10-27 01:30:00.000002'"),
     of_types(),
+    of_many_rows(),
     of_names(),
     Case(
         "equal_rows", "CREATE TABLE t (a INT); INSERT INTO t VALUES (1), (1), (1), (2), (2), (NULL)",

@@ -23,6 +23,7 @@ mod bounds;
 mod conflicts;
 mod edit;
 mod journal;
+mod lookup;
 mod moves;
 mod order;
 mod output_file;

@@ -24,7 +24,7 @@ const MAX_ROWS: usize = 1_000;
 /// or after this much SQL.
 const MAX_BYTES: usize = 4 << 20;
 /// The rows of a statement. Its cost grows with their square.
-const BATCH_ROWS: usize = 100;
+const BATCH_ROWS: usize = 250;
 const BATCH_BYTES: usize = 256 << 10;
 /// The statements that are being filled at a time.
 const OPEN_BATCHES: usize = 32;

@@ -10,7 +10,9 @@ use pitr_rows::sql::{identifier, portable_literal, qualified};
 use pitr_rows::value::Value;
 
 use super::edit::Values;
+use super::lookup::{self, Lookup};
 use super::target::Target;
+use crate::zone::Timestamps;
 
 const ROW_ID: &str = "_tidb_rowid";
 
@@ -52,8 +54,18 @@ pub(super) struct Row {
     row_id: Option<i64>,
     key: Vec<String>,
     /// What the row must have, besides its key.
-    guard: Vec<String>,
+    guard: Vec<Requirement>,
     values: Vec<String>,
+    /// For each value of an `UPDATE`, whether a [`Lookup`] can select it.
+    is_plain: Vec<bool>,
+}
+
+/// The value that a column must have.
+struct Requirement {
+    column: String,
+    condition: String,
+    /// The same for a [`Lookup`], if the value is plain.
+    image_part: Option<Vec<u8>>,
 }
 
 impl Statement {
@@ -91,6 +103,7 @@ impl Statement {
                 key: literals.chain(row_id.map(|id| id.to_string())).collect(),
                 guard: Vec::new(),
                 values: Vec::new(),
+                is_plain: Vec::new(),
             },
             is_solitary: verb != Verb::Insert && handle.iter().any(|at| !is_listable(&row[*at])),
         })
@@ -127,7 +140,8 @@ impl Statement {
                 continue;
             }
             let (name, mut value) = (name_of(column), stored_literal(target, at, &restored[at]));
-            if is_partial && column.is_on_update_now() {
+            let is_conditional = is_partial && column.is_on_update_now();
+            if is_conditional {
                 let is_unchanged = has_value(target, at, &present[at]);
                 value = if differs(at) {
                     format!("IF({is_unchanged}, {value}, {name})")
@@ -138,6 +152,8 @@ impl Statement {
             statement.is_solitary |= is_raw_text(&restored[at]);
             statement.shape.columns.push(name);
             statement.row.values.push(value);
+            let is_plain = !is_conditional && lookup::is_plain(column, &restored[at]);
+            statement.row.is_plain.push(is_plain);
         }
         Ok(statement)
     }
@@ -185,7 +201,14 @@ impl Statement {
                 !column.is_generated()
             };
             if is_checked && is_required(at) {
-                self.row.guard.push(has_value(target, at, &row[at]));
+                let is_in_utc = matches!(target.timestamps, Timestamps::Utc);
+                let is_plain =
+                    lookup::is_plain(column, &row[at]) && (is_in_utc || !column.is_timestamp());
+                self.row.guard.push(Requirement {
+                    column: name_of(column),
+                    condition: has_value(target, at, &row[at]),
+                    image_part: is_plain.then(|| lookup::image_part(&row[at])),
+                });
             }
         }
     }
@@ -194,8 +217,24 @@ impl Statement {
 impl Row {
     /// Roughly the length of its SQL.
     pub fn bytes(&self) -> usize {
-        let parts = self.key.iter().chain(&self.guard).chain(&self.values);
+        let conditions = self.guard.iter().map(|it| &it.condition);
+        let parts = self.key.iter().chain(conditions).chain(&self.values);
         parts.map(String::len).sum()
+    }
+
+    /// Both take positions in the guard.
+    fn image(&self, listed: &[usize]) -> Vec<&[u8]> {
+        let part = |at: &usize| self.guard[*at].image_part.as_deref();
+        listed.iter().filter_map(part).collect()
+    }
+
+    fn conditions_except(&self, listed: &[usize]) -> String {
+        let others = (self.guard.iter().enumerate()).filter(|(at, _)| !listed.contains(at));
+        let terms: Vec<_> = others.map(|(_, it)| it.condition.as_str()).collect();
+        match &terms[..] {
+            [] => "TRUE".to_owned(),
+            terms => terms.join(" AND "),
+        }
     }
 }
 
@@ -206,12 +245,8 @@ impl Shape {
         match self.verb {
             Verb::Delete => format!("DELETE FROM {source} WHERE {}", self.condition(rows)),
             Verb::Update => {
-                let assign = |(at, name): (usize, &String)| {
-                    format!(
-                        "{name} = {}",
-                        self.by_row(rows, |row| row.values[at].clone())
-                    )
-                };
+                let assign =
+                    |(at, name): (usize, &String)| format!("{name} = {}", self.value(rows, at));
                 let assignments: Vec<_> = self.columns.iter().enumerate().map(assign).collect();
                 let (assignments, condition) = (assignments.join(", "), self.condition(rows));
                 format!("UPDATE IGNORE {source} SET {assignments} WHERE {condition}")
@@ -237,12 +272,45 @@ impl Shape {
         )
     }
 
-    fn condition(&self, rows: &[Row]) -> String {
-        let guard = |row: &Row| match &row.guard[..] {
-            [] => "TRUE".to_owned(),
-            terms => terms.join(" AND "),
+    fn lookup(&self, rows: &[Row]) -> Option<Lookup> {
+        let [column] = &self.key_columns[..] else {
+            return None;
         };
-        format!("{} AND {}", self.locate(rows), self.by_row(rows, guard))
+        let keys: Vec<_> = rows.iter().map(|row| row.key[0].as_str()).collect();
+        Lookup::new(column, &keys)
+    }
+
+    /// The expression that an `UPDATE` assigns to the column at a position.
+    fn value(&self, rows: &[Row], at: usize) -> String {
+        let values: Vec<_> = rows.iter().map(|row| row.values[at].clone()).collect();
+        let is_listed =
+            rows.iter().all(|row| row.is_plain[at]) && values.iter().any(|it| *it != values[0]);
+        match self.lookup(rows).filter(|_| is_listed) {
+            Some(lookup) => lookup.select(&values),
+            None => self.by_row(rows, |row| row.values[at].clone()),
+        }
+    }
+
+    fn condition(&self, rows: &[Row]) -> String {
+        let first = &rows[0].guard;
+        let is_plain = |at: &usize| {
+            let is_alike = |it: &Requirement| it.column == first[*at].column;
+            rows.iter().all(|row| {
+                (row.guard.get(*at)).is_some_and(|it| is_alike(it) && it.image_part.is_some())
+            })
+        };
+        let mut listed: Vec<_> = (0..first.len()).filter(is_plain).collect();
+        let mut terms = vec![self.locate(rows)];
+        match self.lookup(rows).filter(|_| !listed.is_empty()) {
+            Some(lookup) => {
+                let columns: Vec<_> = listed.iter().map(|at| &*first[*at].column).collect();
+                let images: Vec<_> = rows.iter().map(|row| row.image(&listed)).collect();
+                terms.push(lookup.matches(&columns, &images));
+            }
+            None => listed.clear(),
+        }
+        terms.push(self.by_row(rows, |row| row.conditions_except(&listed)));
+        terms.join(" AND ")
     }
 
     /// Selects exactly these rows, without a scan.
