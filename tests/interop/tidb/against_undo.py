@@ -114,10 +114,11 @@ def of_many_rows() -> Case:
             return f"INSERT IGNORE INTO {table} VALUES " + ", ".join(f"({step * 1000 + id}, {step}, {row})" for id, row in enumerate(rows))
 
         cleared = ", ".join(f"c{number} = NULL" for number in range(len(kinds)))
-        setup += [f"CREATE TABLE {table} (id INT PRIMARY KEY, n INT, {columns})", insert(0), insert(1)]
+        setup += [f"CREATE TABLE {table} (id INT PRIMARY KEY, n BIGINT(1), {columns})", insert(0), insert(1)]
         wrong += [f"UPDATE {table} SET n = id + 4 WHERE n = 0", f"UPDATE {table} SET {cleared} WHERE n = 1", insert(2)]
-        later += [f"UPDATE {table} SET n = -1 WHERE id = 3"]
-    return Case("many_rows", ";".join(setup), ";".join(wrong), ";".join(later), unarchived=";".join(later), skipped=len(later))
+        later += [f"UPDATE {table} SET n = n * 10 WHERE id = 3"]
+    remaining = ";".join(later).replace("n * 10", "70")
+    return Case("many_rows", ";".join(setup), ";".join(wrong), remaining, unarchived=";".join(later), skipped=len(later))
 
 
 def of_names() -> Case:

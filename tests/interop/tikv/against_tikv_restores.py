@@ -148,6 +148,9 @@ class ParallelRestores(WithTikv):
         verified = json.loads(self.place.tikv_pitr(*verify))
         mb, seconds = verified["bytes"] / 1e6, verified["seconds"]
         print(f"  {version()}: {verified['keys']} keys, {mb:.0f} MB verified in {seconds:.1f} s", flush=True)
+        # TiKV 7.5 aborts if a change stream sees a commit before its resolved time.
+        for sidecar in self.fleet.sidecars:
+            end(sidecar, signal.SIGTERM)
         self.apply_past_log(key, value.replace(b"byte", b"bite"), txn.start_ts, commit_ts)
         done = subprocess.run([TARGET / "tikv-pitr", *verify], capture_output=True, text=True)
         self.assertEqual(done.returncode, 20, done.stderr)

@@ -251,7 +251,7 @@ impl Choice {
         });
         found.retain(|other| burst.is_routine || other.is_notable() || burst.may_include(other));
         found.truncate(MAX_ALTERNATIVES);
-        if let Some(part) = found.first().filter(|other| burst.may_include(other)) {
+        for part in found.iter().filter(|other| burst.may_include(other)) {
             warnings.push(format!(
                 "files may be missing, because other changes may be a part of the same accident: {part}, from {}",
                 time::line(part.first)
@@ -291,7 +291,7 @@ impl Choice {
 
 impl Burst {
     /// Whether another burst may have the same cause, although it was not joined with this one.
-    pub(super) fn may_include(&self, other: &Burst) -> bool {
+    pub(crate) fn may_include(&self, other: &Burst) -> bool {
         let apart = lag(self.first, other.last).max(lag(other.first, self.last));
         let is_related = are_related(self.folder.as_bytes(), other.folder.as_bytes());
         let have_coexisted = other.oldest < self.first && self.oldest < other.first;

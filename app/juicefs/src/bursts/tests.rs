@@ -586,6 +586,7 @@ fn other_kinds_of_changes_to_other_files_are_no_part_of_an_accident_but_are_repo
             let included = inodes.iter().filter(|inode| choice.burst.includes(**inode));
             assert!(included.eq(&inodes[..8]), "{case}");
             assert!(choice.alternatives[0].includes(inodes[8]), "{case}");
+            assert!(choice.warnings[0].contains("same accident"), "{case}");
         }
     }
 }

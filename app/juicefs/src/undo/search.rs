@@ -331,11 +331,12 @@ impl Search<'_> {
     }
 }
 
-/// Chooses the burst that has exactly this period. The others in that time are its alternatives.
+/// Chooses the burst that has exactly this period. The others in that time, and those that may be a part of it, are its alternatives.
 fn exactly(mut found: Vec<Burst>, period: [Ts; 2], searched: Searched) -> Option<Choice> {
     let position = (found.iter()).position(|it| [it.before(), it.last] == period)?;
     let burst = found.remove(position);
-    found.retain(|other| other.first <= period[1] && period[0] < other.last);
+    let overlaps = |other: &Burst| other.first <= period[1] && period[0] < other.last;
+    found.retain(|other| overlaps(other) || (!other.is_routine && burst.may_include(other)));
     found.insert(0, burst);
     Some(Choice {
         reason: "it matches `--since` and `--until`".to_owned(),

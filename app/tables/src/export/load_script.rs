@@ -58,7 +58,8 @@ impl LoadScript {
 
     /// For files with [invalid dates](super::data_file::DataFile::invalid_dates).
     pub fn refuse_tidb(&mut self) {
-        self.server_check = fail_if("VERSION() LIKE '%TiDB%'", INVALID_DATES);
+        // Only TiDB executes this comment. Its `VERSION()` can be configured.
+        self.server_check = fail_if("/*!99999 TRUE OR */ FALSE", INVALID_DATES);
     }
 
     pub fn add_schema(&mut self, suffix: &str, file: &str) {

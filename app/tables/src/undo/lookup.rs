@@ -10,6 +10,8 @@ use pitr_rows::value::Value;
 /// With fewer rows, a `CASE` is fast enough, and easier to review.
 const MIN_ROWS: usize = 8;
 const NULL: &str = "N";
+/// Exceeds the text of any integer or `DECIMAL`. Without a length, TiDB truncates a cast to the display width (pingcap/tidb#56462).
+const NUMBER_LENGTH: usize = 80;
 
 /// The position of the current row in a statement.
 pub(super) struct Lookup(String);
@@ -32,8 +34,8 @@ impl Lookup {
         sql + ")"
     }
 
-    /// The condition that the current row has its image in these columns. An image is the [`image_part`]s of a row.
-    pub fn matches(&self, columns: &[&str], images: &[Vec<&[u8]>]) -> String {
+    /// The condition that the current row has its image in these columns, each with whether it holds numbers. An image is the [`image_part`]s of a row.
+    pub fn matches(&self, columns: &[(&str, bool)], images: &[Vec<&[u8]>]) -> String {
         let images: Vec<_> = images.iter().map(|parts| parts.join(&b' ')).collect();
         // A server would convert a binary literal beside others to their character set.
         let is_text = images.iter().all(|it| str::from_utf8(it).is_ok());
@@ -44,9 +46,14 @@ impl Lookup {
                 Value::Binary(image.into())
             })
         };
-        let part = |name: &&str| {
-            let bytes = format!("CAST({name} AS BINARY)");
-            format!("IFNULL(CONCAT(LENGTH({bytes}), ':', {bytes}), '{NULL}')")
+        let part = |(name, is_number): &(&str, bool)| {
+            let bytes = if *is_number {
+                format!("CAST(CAST({name} AS CHAR({NUMBER_LENGTH})) AS BINARY)")
+            } else {
+                format!("CAST({name} AS BINARY)")
+            };
+            // A value beyond `max_allowed_packet` yields NULL, which must not pass for a NULL in the column.
+            format!("IF({name} IS NULL, '{NULL}', CONCAT(LENGTH({bytes}), ':', {bytes}))")
         };
         let parts: Vec<_> = columns.iter().map(part).collect();
         let literals: Vec<_> = images.into_iter().map(literal).collect();
@@ -62,14 +69,14 @@ impl Lookup {
 pub(super) fn is_plain(column: &Column, value: &Value<'_>) -> bool {
     match value {
         Value::Null | Value::DateTime(_) | Value::Binary(_) => true,
-        Value::Int(_) | Value::Uint(_) => !column.is_zerofill(),
-        // TiDB truncates the text of a negative value in a column without integer digits.
-        Value::Decimal(_) => {
-            !column.is_zerofill() && column.field_type.length > column.field_type.decimals
-        }
+        Value::Int(_) | Value::Uint(_) | Value::Decimal(_) => !column.is_zerofill(),
         Value::Text(_) => !column.field_type.charset.starts_with("gb"),
         _ => false,
     }
+}
+
+pub(super) fn is_number(value: &Value<'_>) -> bool {
+    matches!(value, Value::Int(_) | Value::Uint(_) | Value::Decimal(_))
 }
 
 /// A [plain](is_plain) value as `4:open`, or as `N` if it is `NULL`. The length keeps an image unambiguous.

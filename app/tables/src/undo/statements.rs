@@ -66,6 +66,7 @@ struct Requirement {
     condition: String,
     /// The same for a [`Lookup`], if the value is plain.
     image_part: Option<Vec<u8>>,
+    is_number: bool,
 }
 
 impl Statement {
@@ -208,6 +209,7 @@ impl Statement {
                     column: name_of(column),
                     condition: has_value(target, at, &row[at]),
                     image_part: is_plain.then(|| lookup::image_part(&row[at])),
+                    is_number: lookup::is_number(&row[at]),
                 });
             }
         }
@@ -303,7 +305,9 @@ impl Shape {
         let mut terms = vec![self.locate(rows)];
         match self.lookup(rows).filter(|_| !listed.is_empty()) {
             Some(lookup) => {
-                let columns: Vec<_> = listed.iter().map(|at| &*first[*at].column).collect();
+                let is_number = |at: usize| rows.iter().any(|row| row.guard[at].is_number);
+                let column = |at: &usize| (&*first[*at].column, is_number(*at));
+                let columns: Vec<_> = listed.iter().map(column).collect();
                 let images: Vec<_> = rows.iter().map(|row| row.image(&listed)).collect();
                 terms.push(lookup.matches(&columns, &images));
             }

@@ -415,7 +415,7 @@ fn the_file_has_bounded_transactions_and_replaces_only_an_earlier_undo() {
     let count = |word: &str| text.matches(word).count();
     assert_eq!(
         ["BEGIN ", "COMMIT;", "DELETE", "NOT VERIFIED"].map(count),
-        [3, 3, 21, 1]
+        [3, 3, 9, 1]
     );
 
     fs::write(&path, "-- a dump").unwrap();
