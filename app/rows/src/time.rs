@@ -1,4 +1,4 @@
-//! Dates and times. Zero and invalid dates occur, so no calendar is involved. Source: `pkg/types/{time,core_time}.go`.
+//! Dates and times. Zero and invalid dates occur, so no calendar library is involved. Source: `pkg/types/{time,core_time}.go`.
 
 use crate::value::write_number;
 
@@ -85,6 +85,19 @@ impl DateTime {
         Self::new([year, month, day, hour, minute, second], micros, digits)
     }
 
+    /// Returns whether it has a date such as `2023-02-31` or `2024-00-00`. The zero date does not count.
+    pub fn has_invalid_date(&self) -> bool {
+        let [year, month, day, ..] = self.parts;
+        let is_leap_year = year % 4 == 0 && (year % 100 != 0 || year % 400 == 0);
+        let days = match month {
+            0 => return (year, day) != (0, 0),
+            2 => 28 + u16::from(is_leap_year),
+            4 | 6 | 9 | 11 => 30,
+            _ => 31,
+        };
+        !(1..=days).contains(&day)
+    }
+
     pub(crate) fn write_text(&self, out: &mut Vec<u8>) {
         let [year, month, day, hour, minute, second] = self.parts.map(u64::from);
         write_number(year, 4, out);
@@ -166,4 +179,27 @@ fn parse_clock(text: &str, digits: u8) -> Option<([u64; 3], u64)> {
         three_numbers(clock, ':')?,
         number(&format!("{fraction:0<6}"))?,
     ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_date_is_invalid_unless_the_calendar_has_it_or_it_is_zero() {
+        let is_invalid = |text| DateTime::parse(text, None).unwrap().has_invalid_date();
+        for valid in ["0000-00-00", "2024-02-29", "2000-02-29", "2023-12-31"] {
+            assert!(!is_invalid(valid), "{valid}");
+        }
+        for invalid in [
+            "2023-02-29",
+            "1900-02-29",
+            "2024-04-31",
+            "2024-00-00",
+            "2024-01-00",
+            "0000-00-01",
+        ] {
+            assert!(is_invalid(invalid), "{invalid}");
+        }
+    }
 }

@@ -152,7 +152,11 @@ impl<'a> Writer<'a> {
             if matches!(&value, Value::Json(json) if !json.survives_as_text()) {
                 written.retyped_documents += 1;
             }
-            written.invalid_dates += u64::from(layout.dialect.is_some() && is_invalid_date(&value));
+            if layout.dialect.is_some()
+                && matches!(&value, Value::DateTime(it) if it.has_invalid_date())
+            {
+                written.invalid_dates += 1;
+            }
             if layout.decoder.columns()[column].is_timestamp() {
                 written.ambiguous_times += u64::from(layout.timestamps.is_ambiguous(&value));
                 value = layout.timestamps.convert(&value).unwrap_or(value);
@@ -196,19 +200,6 @@ impl<'a> Writer<'a> {
         self.buffer.clear();
         Ok(())
     }
-}
-
-/// Returns whether it has a date such as `2023-02-31` or `2024-00-00`. The zero date does not count.
-fn is_invalid_date(value: &Value<'_>) -> bool {
-    const ZERO: &str = "0000-00-00";
-    if !matches!(value, Value::DateTime(_)) {
-        return false;
-    }
-    let text = value.text().unwrap_or_default();
-    let date = text
-        .get(..ZERO.len())
-        .and_then(|it| str::from_utf8(it).ok());
-    date.is_some_and(|date| date != ZERO && date.parse::<jiff::civil::Date>().is_err())
 }
 
 /// The failure for a definition or a row at `place` that cannot be written.

@@ -23,8 +23,10 @@ const FIRST_LINE: &str = "-- Written by tikv-pitr tables undo.\n";
 const MAX_ROWS: usize = 1_000;
 /// or after this much SQL.
 const MAX_BYTES: usize = 4 << 20;
-/// The rows of a statement. Its cost grows with their square.
+/// The rows of a statement,
 const BATCH_ROWS: usize = 250;
+/// and those of one with a `CASE`, whose cost grows with their square.
+const CASE_ROWS: usize = 100;
 const BATCH_BYTES: usize = 256 << 10;
 /// The statements that are being filled at a time.
 const OPEN_BATCHES: usize = 32;
@@ -51,6 +53,7 @@ pub(super) struct Script {
 struct Batch {
     rows: Vec<Row>,
     bytes: usize,
+    has_case: bool,
 }
 
 impl Script {
@@ -138,13 +141,21 @@ impl Script {
     /// Adds a row to a statement, which may be written after those of later rows.
     pub fn add(&mut self, statement: Statement) -> Result<(), Failure> {
         let Statement { shape, row, .. } = statement;
-        if statement.is_solitary {
+        // The server could not compute the digest of a row that exceeds `max_allowed_packet`.
+        let bytes = row.bytes();
+        if statement.is_solitary || bytes >= BATCH_BYTES {
             return self.write_statement(&shape, &[row]);
         }
         let mut batch = self.batches.remove(&shape).unwrap_or_default();
-        batch.bytes += row.bytes();
+        batch.bytes += bytes;
+        batch.has_case |= row.needs_case();
         batch.rows.push(row);
-        if batch.rows.len() == BATCH_ROWS || batch.bytes >= BATCH_BYTES {
+        let max_rows = if batch.has_case {
+            CASE_ROWS
+        } else {
+            BATCH_ROWS
+        };
+        if batch.rows.len() >= max_rows || batch.bytes >= BATCH_BYTES {
             return self.write_statement(&shape, &batch.rows);
         }
         if self.batches.len() == OPEN_BATCHES {

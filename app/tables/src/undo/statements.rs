@@ -3,14 +3,16 @@
 //! `IGNORE` skips a row whose unique values another row has taken. Released versions of TiDB select the wrong partition for `<=>`
 //! (pingcap/tidb#61176), and for `=` or `IN` on `_tidb_rowid` (#54583, #45889), so neither is used.
 
+use std::borrow::Borrow;
+use std::sync::Arc;
+
 use pitr_failure::Failure;
-use pitr_rows::catalog::Column;
 use pitr_rows::keys::split_row_key;
-use pitr_rows::sql::{identifier, portable_literal, qualified};
+use pitr_rows::sql::{identifier, portable_literal};
 use pitr_rows::value::Value;
 
 use super::edit::Values;
-use super::lookup::{self, Lookup};
+use super::lookup;
 use super::target::Target;
 use crate::zone::Timestamps;
 
@@ -30,14 +32,14 @@ pub(super) struct Shape {
     verb: Verb,
     /// The value of `time_zone` that the statement needs.
     pub zone: String,
-    table: String,
+    table: Arc<str>,
     /// The table, with the partition if nothing else identifies the row: a `_tidb_rowid` is unique only there.
-    source: String,
+    source: Arc<str>,
     /// The partition, if the table has one and no clustered key.
     partition: Option<i64>,
-    key_columns: Vec<String>,
+    key_columns: Vec<Arc<str>>,
     /// Those that get values.
-    columns: Vec<String>,
+    columns: Vec<Arc<str>>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -53,20 +55,25 @@ enum Verb {
 pub(super) struct Row {
     row_id: Option<i64>,
     key: Vec<String>,
+    /// The values of the key, if all are [plain](lookup::is_plain).
+    plain_key: Option<Vec<Value<'static>>>,
     /// What the row must have, besides its key.
     guard: Vec<Requirement>,
     values: Vec<String>,
-    /// For each value of an `UPDATE`, whether a [`Lookup`] can select it.
+    /// For each value of an `UPDATE`, whether a [list](lookup::select) can hold it.
     is_plain: Vec<bool>,
 }
 
 /// The value that a column must have.
 struct Requirement {
-    column: String,
-    condition: String,
-    /// The same for a [`Lookup`], if the value is plain.
-    image_part: Option<Vec<u8>>,
-    is_number: bool,
+    column: Arc<str>,
+    expected: Expected,
+}
+
+enum Expected {
+    /// It becomes a part of a digest, or a condition.
+    Plain(Value<'static>),
+    Condition(String),
 }
 
 impl Statement {
@@ -76,9 +83,9 @@ impl Statement {
         let physical_id = row_id.and(split_row_key(key)).map(|(id, _)| id);
         let mut partitions = table.info.partitions().iter();
         let partition = partitions.find(|it| Some(it.id) == physical_id);
-        let name = qualified(table.database.name.as_str(), table.info.name.as_str());
+        let name = target.table_name.clone();
         let source = match partition.filter(|_| !target.unique.has_identity()) {
-            Some(it) => format!("{name} PARTITION ({})", identifier(it.name.as_str())),
+            Some(it) => format!("{name} PARTITION ({})", identifier(it.name.as_str())).into(),
             None => name.clone(),
         };
 
@@ -87,8 +94,9 @@ impl Statement {
         } else {
             decoder.primary_key()
         };
-        let names = handle.iter().map(|at| name_of(&decoder.columns()[*at]));
+        let names = handle.iter().map(|at| target.column_names[*at].clone());
         let literals = handle.iter().map(|at| key_literal(target, *at, &row[*at]));
+        let plain = handle.iter().map(|at| plain_value(target, *at, &row[*at]));
         Ok(Statement {
             shape: Shape {
                 verb,
@@ -96,12 +104,13 @@ impl Statement {
                 table: name,
                 source,
                 partition: partition.map(|it| it.id),
-                key_columns: names.chain(row_id.map(|_| ROW_ID.to_owned())).collect(),
+                key_columns: names.chain(row_id.map(|_| ROW_ID.into())).collect(),
                 columns: Vec::new(),
             },
             row: Row {
                 row_id,
                 key: literals.chain(row_id.map(|id| id.to_string())).collect(),
+                plain_key: plain.chain(row_id.map(|id| Some(Value::Int(id)))).collect(),
                 guard: Vec::new(),
                 values: Vec::new(),
                 is_plain: Vec::new(),
@@ -140,14 +149,15 @@ impl Statement {
             if column.is_generated() || !is_assigned {
                 continue;
             }
-            let (name, mut value) = (name_of(column), stored_literal(target, at, &restored[at]));
+            let name = target.column_names[at].clone();
+            let mut value = stored_literal(target, at, &restored[at]);
             let is_conditional = is_partial && column.is_on_update_now();
             if is_conditional {
                 let is_unchanged = has_value(target, at, &present[at]);
                 value = if differs(at) {
                     format!("IF({is_unchanged}, {value}, {name})")
                 } else {
-                    name.clone()
+                    name.to_string()
                 };
             }
             statement.is_solitary |= is_raw_text(&restored[at]);
@@ -163,8 +173,11 @@ impl Statement {
     pub fn insert(target: &Target, key: &[u8], row: &Values<'_>) -> Result<Self, Failure> {
         let mut statement = Statement::new(Verb::Insert, target, key, row)?;
         let columns = target.definition.decoder.columns().iter().enumerate();
-        for (at, column) in columns.filter(|(_, column)| !column.is_generated()) {
-            statement.shape.columns.push(name_of(column));
+        for (at, _) in columns.filter(|(_, column)| !column.is_generated()) {
+            statement
+                .shape
+                .columns
+                .push(target.column_names[at].clone());
             let value = stored_literal(target, at, &row[at]);
             statement.row.values.push(value);
         }
@@ -173,7 +186,7 @@ impl Statement {
             .row_id
             .filter(|_| !target.unique.has_identity())
         {
-            statement.shape.columns.push(ROW_ID.to_owned());
+            statement.shape.columns.push(ROW_ID.into());
             statement.row.values.push(id.to_string());
         }
         Ok(statement)
@@ -202,37 +215,74 @@ impl Statement {
                 !column.is_generated()
             };
             if is_checked && is_required(at) {
-                let is_in_utc = matches!(target.timestamps, Timestamps::Utc);
-                let is_plain =
-                    lookup::is_plain(column, &row[at]) && (is_in_utc || !column.is_timestamp());
-                self.row.guard.push(Requirement {
-                    column: name_of(column),
-                    condition: has_value(target, at, &row[at]),
-                    image_part: is_plain.then(|| lookup::image_part(&row[at])),
-                    is_number: lookup::is_number(&row[at]),
-                });
+                let expected = match plain_value(target, at, &row[at]) {
+                    Some(value) => Expected::Plain(value),
+                    None => Expected::Condition(has_value(target, at, &row[at])),
+                };
+                let column = target.column_names[at].clone();
+                self.row.guard.push(Requirement { column, expected });
             }
         }
     }
 }
 
-impl Row {
-    /// Roughly the length of its SQL.
-    pub fn bytes(&self) -> usize {
-        let conditions = self.guard.iter().map(|it| &it.condition);
-        let parts = self.key.iter().chain(conditions).chain(&self.values);
-        parts.map(String::len).sum()
+impl Requirement {
+    fn plain(&self) -> Option<&Value<'static>> {
+        match &self.expected {
+            Expected::Plain(value) => Some(value),
+            Expected::Condition(_) => None,
+        }
     }
 
-    /// Both take positions in the guard.
-    fn image(&self, listed: &[usize]) -> Vec<&[u8]> {
-        let part = |at: &usize| self.guard[*at].image_part.as_deref();
-        listed.iter().filter_map(part).collect()
+    fn condition(&self) -> String {
+        match &self.expected {
+            Expected::Plain(value) => equals(&self.column, value, &literal(value)),
+            Expected::Condition(condition) => condition.clone(),
+        }
+    }
+
+    fn bytes(&self) -> usize {
+        match &self.expected {
+            Expected::Plain(Value::Text(bytes) | Value::Binary(bytes)) => bytes.len(),
+            Expected::Plain(_) => size_of::<Value<'_>>(),
+            Expected::Condition(condition) => condition.len(),
+        }
+    }
+}
+
+impl Row {
+    /// Roughly the length of its values.
+    pub fn bytes(&self) -> usize {
+        let literals = self.key.iter().chain(&self.values).map(String::len);
+        literals
+            .chain(self.guard.iter().map(Requirement::bytes))
+            .sum()
+    }
+
+    /// Returns whether a statement with many rows may need a `CASE` for it.
+    pub fn needs_case(&self) -> bool {
+        let has_integer_key = matches!(
+            self.plain_key.as_deref(),
+            Some([Value::Int(_) | Value::Uint(_)])
+        );
+        let are_values_listed = self.is_plain.iter().all(|it| *it && has_integer_key);
+        let is_guard_listed = self
+            .guard
+            .iter()
+            .all(|it| self.plain_key.is_some() && it.plain().is_some());
+        !(are_values_listed && is_guard_listed)
+    }
+
+    /// The values of its key, and of the guard at some positions; `None` unless all are plain.
+    fn plain_values(&self, listed: &[usize]) -> Option<Vec<&Value<'static>>> {
+        let key = self.plain_key.as_ref()?.iter().map(Some);
+        key.chain(listed.iter().map(|at| self.guard[*at].plain()))
+            .collect()
     }
 
     fn conditions_except(&self, listed: &[usize]) -> String {
         let others = (self.guard.iter().enumerate()).filter(|(at, _)| !listed.contains(at));
-        let terms: Vec<_> = others.map(|(_, it)| it.condition.as_str()).collect();
+        let terms: Vec<_> = others.map(|(_, it)| it.condition()).collect();
         match &terms[..] {
             [] => "TRUE".to_owned(),
             terms => terms.join(" AND "),
@@ -248,7 +298,7 @@ impl Shape {
             Verb::Delete => format!("DELETE FROM {source} WHERE {}", self.condition(rows)),
             Verb::Update => {
                 let assign =
-                    |(at, name): (usize, &String)| format!("{name} = {}", self.value(rows, at));
+                    |(at, name): (usize, &Arc<str>)| format!("{name} = {}", self.value(rows, at));
                 let assignments: Vec<_> = self.columns.iter().enumerate().map(assign).collect();
                 let (assignments, condition) = (assignments.join(", "), self.condition(rows));
                 format!("UPDATE IGNORE {source} SET {assignments} WHERE {condition}")
@@ -274,42 +324,43 @@ impl Shape {
         )
     }
 
-    fn lookup(&self, rows: &[Row]) -> Option<Lookup> {
-        let [column] = &self.key_columns[..] else {
-            return None;
-        };
-        let keys: Vec<_> = rows.iter().map(|row| row.key[0].as_str()).collect();
-        Lookup::new(column, &keys)
-    }
-
     /// The expression that an `UPDATE` assigns to the column at a position.
     fn value(&self, rows: &[Row], at: usize) -> String {
-        let values: Vec<_> = rows.iter().map(|row| row.values[at].clone()).collect();
-        let is_listed =
-            rows.iter().all(|row| row.is_plain[at]) && values.iter().any(|it| *it != values[0]);
-        match self.lookup(rows).filter(|_| is_listed) {
-            Some(lookup) => lookup.select(&values),
-            None => self.by_row(rows, |row| row.values[at].clone()),
+        let values: Vec<_> = rows.iter().map(|row| row.values[at].as_str()).collect();
+        if let [column] = &self.key_columns[..]
+            && rows.len() >= lookup::MIN_ROWS
+            && rows.iter().all(|row| row.is_plain[at])
+            && values.iter().any(|it| *it != values[0])
+        {
+            let keys: Vec<_> = rows.iter().map(|row| row.key[0].as_str()).collect();
+            if let Some(selection) = lookup::select(column, &keys, &values) {
+                return selection;
+            }
         }
+        self.by_row(rows, |row| row.values[at].clone())
     }
 
     fn condition(&self, rows: &[Row]) -> String {
         let first = &rows[0].guard;
         let is_plain = |at: &usize| {
-            let is_alike = |it: &Requirement| it.column == first[*at].column;
-            rows.iter().all(|row| {
-                (row.guard.get(*at)).is_some_and(|it| is_alike(it) && it.image_part.is_some())
-            })
+            let is_alike =
+                |it: &Requirement| it.column == first[*at].column && it.plain().is_some();
+            rows.iter()
+                .all(|row| row.guard.get(*at).is_some_and(is_alike))
         };
         let mut listed: Vec<_> = (0..first.len()).filter(is_plain).collect();
+        let values: Option<Vec<_>> = rows.iter().map(|row| row.plain_values(&listed)).collect();
         let mut terms = vec![self.locate(rows)];
-        match self.lookup(rows).filter(|_| !listed.is_empty()) {
-            Some(lookup) => {
-                let is_number = |at: usize| rows.iter().any(|row| row.guard[at].is_number);
-                let column = |at: &usize| (&*first[*at].column, is_number(*at));
-                let columns: Vec<_> = listed.iter().map(column).collect();
-                let images: Vec<_> = rows.iter().map(|row| row.image(&listed)).collect();
-                terms.push(lookup.matches(&columns, &images));
+        match values.filter(|_| rows.len() >= lookup::MIN_ROWS && !listed.is_empty()) {
+            Some(values) => {
+                let guarded = listed.iter().map(|at| &first[*at].column);
+                let columns: Vec<_> = self
+                    .key_columns
+                    .iter()
+                    .chain(guarded)
+                    .map(|it| &**it)
+                    .collect();
+                terms.push(lookup::is_among(&columns, &values));
             }
             None => listed.clear(),
         }
@@ -319,10 +370,6 @@ impl Shape {
 
     /// Selects exactly these rows, without a scan.
     fn locate(&self, rows: &[Row]) -> String {
-        let tuple = |parts: &[String]| match parts {
-            [only] => only.clone(),
-            _ => format!("({})", parts.join(", ")),
-        };
         let keys: Vec<_> = rows.iter().map(|row| tuple(&row.key)).collect();
         let keys = keys.join(", ");
         match rows {
@@ -361,8 +408,18 @@ impl Shape {
     }
 }
 
-fn name_of(column: &Column) -> String {
-    identifier(column.name.as_str())
+fn tuple<T: Borrow<str>>(parts: &[T]) -> String {
+    match parts {
+        [only] => only.borrow().to_owned(),
+        _ => format!("({})", parts.join(", ")),
+    }
+}
+
+/// The value of the column at a position, if the server shows it with the same text.
+fn plain_value(target: &Target, at: usize, value: &Value<'_>) -> Option<Value<'static>> {
+    let column = &target.definition.decoder.columns()[at];
+    let is_converted = column.is_timestamp() && !matches!(target.timestamps, Timestamps::Utc);
+    (lookup::is_plain(column, value) && !is_converted).then(|| value.clone().into_owned())
 }
 
 /// Returns whether it is text that is written in hexadecimal, which would make the other strings of an expression binary.
@@ -408,19 +465,28 @@ fn literal(value: &Value<'_>) -> String {
 }
 
 fn has_value(target: &Target, at: usize, value: &Value<'_>) -> String {
-    let column = &target.definition.decoder.columns()[at];
-    equals(column, value, &stored_literal(target, at, value))
+    let charset = &target.definition.decoder.columns()[at].field_type.charset;
+    let literal = stored_literal(target, at, value);
+    equals(
+        &compared(&target.column_names[at], charset, value),
+        value,
+        &literal,
+    )
+}
+
+/// A cast of GBK yields GBK, although UTF-8 is stored.
+fn compared(name: &str, charset: &str, value: &Value<'_>) -> String {
+    if charset.starts_with("gb") && matches!(value, Value::Text(_) | Value::Set(..)) {
+        format!("CONVERT({name} USING utf8mb4)")
+    } else {
+        name.to_owned()
+    }
 }
 
 /// A condition that no other value fulfills, whatever the collation.
-fn equals(column: &Column, value: &Value<'_>, literal: &str) -> String {
-    let name = name_of(column);
+fn equals(name: &str, value: &Value<'_>, literal: &str) -> String {
     match value {
         Value::Null => format!("{name} IS NULL"),
-        // A cast of GBK yields GBK, although UTF-8 is stored.
-        Value::Text(_) | Value::Set(..) if column.field_type.charset.starts_with("gb") => {
-            format!("CAST(CONVERT({name} USING utf8mb4) AS BINARY) = {literal}")
-        }
         // A SET with many members has no exact number.
         Value::Text(_) | Value::Set(..) => format!("CAST({name} AS BINARY) = {literal}"),
         Value::Enum(..) | Value::Bit(..) => format!("CAST({name} AS UNSIGNED) = {literal}"),
@@ -434,19 +500,16 @@ fn equals(column: &Column, value: &Value<'_>, literal: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use pitr_rows::catalog::Name;
-
     use super::*;
 
     #[test]
     fn a_guard_compares_exactly_and_keeps_names_and_values_text() {
         let guard = |charset: &str, value: Value<'_>| {
-            let mut column = Column {
-                name: Name::new("a`b"),
-                ..Column::default()
-            };
-            column.field_type.charset = charset.into();
-            equals(&column, &value, &literal(&value))
+            equals(
+                &compared(&identifier("a`b"), charset, &value),
+                &value,
+                &literal(&value),
+            )
         };
         let text = |text: &'static str| Value::Text(text.as_bytes().into());
         assert_eq!(guard("", Value::Null), "`a``b` IS NULL");

@@ -1,6 +1,9 @@
 //! A table that is undone, with what its rows have to do with each other.
 
+use std::sync::Arc;
+
 use pitr_failure::Failure;
+use pitr_rows::sql::{identifier, qualified};
 use pitr_rows::value::Value;
 use xxhash_rust::xxh3::Xxh3Default;
 
@@ -12,6 +15,9 @@ use crate::{Name, Table, Zone};
 /// See the module.
 pub(super) struct Target {
     pub definition: Definition,
+    /// Its name and those of its columns, as SQL. The statements of all rows share them.
+    pub table_name: Arc<str>,
+    pub column_names: Vec<Arc<str>>,
     pub unique: UniqueKeys,
     /// Its foreign keys to the undone tables,
     pub references: UniqueKeys,
@@ -27,7 +33,13 @@ impl Target {
         let mut targets = Vec::new();
         for table in tables {
             let definition = Definition::of(table.clone())?;
+            let columns = definition.decoder.columns().iter();
             targets.push(Target {
+                table_name: qualified(table.database.name.as_str(), table.info.name.as_str())
+                    .into(),
+                column_names: columns
+                    .map(|it| identifier(it.name.as_str()).into())
+                    .collect(),
                 unique: UniqueKeys::of(&definition),
                 definition,
                 references: UniqueKeys::default(),
