@@ -64,6 +64,7 @@ class Released(unittest.TestCase):
         self.assertEqual(packages - {path for member in members for path in ROOT.glob(member)}, set())
         modules = re.findall(r"^pub mod release_(\w+);", (TRAITS / "lib.rs").read_text(), re.MULTILINE)
         self.assertCountEqual(modules, releases())
+        self.assertCountEqual(modules, RELEASES)
 
     def test_every_released_trait_is_implemented(self) -> None:
         if not shutil.which("git") or any(git("cat-file", "-e", commit).returncode for commit in releases()):

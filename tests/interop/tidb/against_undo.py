@@ -20,6 +20,8 @@ from interop.tidb.session import Rejected, Row, Session, quoted, text
 from interop.tikv.against_tikv import WithTikv
 
 SECONDS = 900
+# The rows of a statement that has lists instead of a CASE.
+MANY = 12
 LAX = "sql_mode = 'NO_AUTO_VALUE_ON_ZERO,ALLOW_INVALID_DATES'"
 STATEMENT = re.compile(rb"(?:--[^\n]*\n|`[^`]*`|'[^']*'|[^;`'])++;")
 # The file must not depend on the settings of the client.
@@ -68,10 +70,27 @@ def of_handle(name: str, definition: str, has_key: bool = True) -> Case:
 
 
 def of_guard(name: str, kind: str, value: str, similar: str) -> Case:
-    """After the end of the archive, a value is replaced by one that `=` or its text would take for the same."""
-    setup = f"CREATE TABLE t (id INT PRIMARY KEY, n INT, v {kind}); INSERT INTO t VALUES (1, 0, {value}), (2, 0, {value})"
-    change = f"UPDATE t SET v = {similar} WHERE id = 2"
-    return Case(f"guard_{name}", setup, "UPDATE t SET n = 1", f"UPDATE t SET n = 1 WHERE id = 2; {change}", unarchived=change, skipped=1)
+    """After the end of the archive, a value is replaced by one that `=` or its text would take for the same. Many rows get another form of guard."""
+    setup, wrong, changes, remaining = [], [], [], []
+    for table, count in ("few", 2), ("many", MANY):
+        rows = ", ".join(f"({id}, 0, {value})" for id in range(1, count + 1))
+        setup.append(f"CREATE TABLE {table} (id INT PRIMARY KEY, n INT, v {kind}); INSERT INTO {table} VALUES {rows}")
+        wrong.append(f"UPDATE {table} SET n = 1")
+        changes.append(f"UPDATE {table} SET v = {similar} WHERE id = 2")
+        remaining.append(f"UPDATE {table} SET n = 1, v = {similar} WHERE id = 2")
+    return Case(f"guard_{name}", ";".join(setup), ";".join(wrong), ";".join(remaining), unarchived=";".join(changes), skipped=2)
+
+
+def of_many_keys(name: str, definition: str) -> Case:
+    """After the end of the archive, an updated and an inserted row get the values that the guard expects of their neighbors."""
+
+    def insert(ids: range) -> str:
+        return "INSERT INTO t VALUES " + ", ".join(f"({id}, 'w{id}', {id})" for id in ids)
+
+    # Each of three partitions has many rows.
+    wrong, unarchived = f"UPDATE t SET n = -n; {insert(range(100, 100 + 3 * MANY))}", "UPDATE t SET n = n + 3 WHERE id IN (6, 100)"
+    remaining = "UPDATE t SET n = -3 WHERE id = 6; INSERT INTO t VALUES (100, 'w100', 103)"
+    return Case(f"many_{name}", f"CREATE TABLE t {definition}; {insert(range(1, 3 * MANY))}", wrong, remaining, unarchived=unarchived, skipped=2)
 
 
 def of_outdated(name: str, wrong: str, unarchived: str) -> Case:
@@ -139,13 +158,17 @@ FAMILY = (
     "CREATE TABLE child (id INT PRIMARY KEY, code INT, FOREIGN KEY (code) REFERENCES parent (code) ON DELETE CASCADE ON UPDATE CASCADE);"
     "INSERT INTO parent VALUES (1, 1), (2, 2); INSERT INTO child VALUES (1, 1), (2, 2)"
 )
+HANDLES = {
+    "integer_key": f"({COLUMNS}, PRIMARY KEY (id))",
+    "text_key": f"({COLUMNS}, PRIMARY KEY (w, id) CLUSTERED) {HASHED}",
+    "nonclustered": f"({COLUMNS}, PRIMARY KEY (id) NONCLUSTERED) {HASHED}",
+    "unique_key": f"({COLUMNS}, UNIQUE KEY (w))",
+    "no_key": f"({COLUMNS}) SHARD_ROW_ID_BITS = 4",
+    "no_key_partitioned": f"({COLUMNS}) {HASHED}",
+}
 CASES = [
-    of_handle("integer_key", f"({COLUMNS}, PRIMARY KEY (id))"),
-    of_handle("text_key", f"({COLUMNS}, PRIMARY KEY (w, id) CLUSTERED) {HASHED}"),
-    of_handle("nonclustered", f"({COLUMNS}, PRIMARY KEY (id) NONCLUSTERED) {HASHED}"),
-    of_handle("unique_key", f"({COLUMNS}, UNIQUE KEY (w))"),
-    of_handle("no_key", f"({COLUMNS}) SHARD_ROW_ID_BITS = 4", has_key=False),
-    of_handle("no_key_partitioned", f"({COLUMNS}) {HASHED}", has_key=False),
+    *(of_handle(name, definition, has_key="no_key" not in name) for name, definition in HANDLES.items()),
+    *(of_many_keys(name, definition) for name, definition in HANDLES.items()),
     of_guard("case", "VARCHAR(9) COLLATE utf8mb4_general_ci", "'ä'", "'Ä'"),
     of_guard("padding", "VARCHAR(9)", "'a'", "'a '"),
     of_guard("gbk", "VARCHAR(9) CHARSET gbk", "'中a'", "'中A'"),
@@ -154,6 +177,8 @@ CASES = [
     of_guard("json", "JSON", "JSON_ARRAY('a', 1e-7)", "JSON_ARRAY('A', 1e-7)"),
     of_guard("bit", "BIT(64)", "x'ffffffffffffffff'", "x'fffffffffffffffe'"),
     of_guard("timestamp", "TIMESTAMP(6)", "'2024-10-27 01:30:00.000001'", "'2024-10-27 01:30:00.000002'"),
+    of_guard("decimal", "DECIMAL(65, 30)", f"1.{1:030}", f"1.{2:030}"),
+    of_guard("binary", "VARBINARY(9)", "x'ff00'", "x'ff'"),
     of_types(),
     of_many_rows(),
     of_names(),

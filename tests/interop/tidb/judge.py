@@ -19,7 +19,7 @@ import struct
 import subprocess
 import sys
 import tempfile
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Container, Iterable, Iterator
 from typing import Any, TypeVar
 
 from harness.workplace import TARGET, Failure
@@ -266,15 +266,20 @@ class Judge:
                     try:
                         run_client("sh", dump.folder / "load.sh", port=port)
                     except Failure as failure:
-                        if "invalid dates" not in str(failure) or format != "csv" or not has_invalid_dates(state):
+                        if "invalid dates" not in str(failure) or format != "csv" or not with_invalid_dates(state):
                             raise
                         same("the database after a refusal", None, session.database(name))
+                        # Without the refusal, the other tables must be exact.
+                        script = dump.folder / "load.sh"
+                        script.write_bytes(script.read_bytes().replace(b"/*!99999 TRUE OR */", b""))
+                        run_client("sh", script, port=port)
+                        self.compare(port, subject, state, except_for=with_invalid_dates(state))
                     else:
                         self.compare(port, subject, state)
 
         self.for_each(states, check)
 
-    def compare(self, port: int, subject: str, state: State) -> None:
+    def compare(self, port: int, subject: str, state: State, except_for: Container[str] = ()) -> None:
         with Session(port) as session:
             found = session.database(state.name)
         assert found and state.database
@@ -283,16 +288,20 @@ class Judge:
         for name, table in selected(state).items():
             with self.checking(f"{subject}, {name}"):
                 same_definition(table.create, found.tables[name].create)
-                same_rows(table.columns, table.rows, found.tables[name].rows)
+                if name not in except_for:
+                    same_rows(table.columns, table.rows, found.tables[name].rows)
 
 
 def name_of(state: State) -> str:
     return quoted(state.name, *filter(None, [state.table]))
 
 
-def has_invalid_dates(state: State) -> bool:
-    tables = selected(state).values()
-    dates = (value for table in tables for row in table.rows for column, value in zip(table.columns, row, strict=True) if column.type.startswith("date"))
+def with_invalid_dates(state: State) -> set[str]:
+    return {name for name, table in selected(state).items() if has_invalid_dates(table)}
+
+
+def has_invalid_dates(table: Table) -> bool:
+    dates = (value for row in table.rows for column, value in zip(table.columns, row, strict=True) if column.type.startswith("date"))
     parts = {tuple(map(int, value[:10].split(b"-"))) for value in dates if value}
     return any(not month or not 1 <= day <= calendar.monthrange(year or 4, month)[1] for year, month, day in parts - {(0, 0, 0)})
 

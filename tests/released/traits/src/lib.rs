@@ -11,4 +11,5 @@ pub mod release_014bde40;
 pub mod release_41c4b89;
 pub mod release_4f1170cf;
 pub mod release_b4ca147;
+pub mod release_dc991dcd;
 pub mod release_f2dccb1b;
