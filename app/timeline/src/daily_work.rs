@@ -9,7 +9,7 @@ use crate::check_ages::{REREAD_AGE, ROTATION_DAYS, SCAN_RATE};
 /// If snapshots follow the need, one is due when the log has reached this share of the last one.
 pub const GROWTH_PERCENT: u32 = 20;
 const DAY_SECONDS: u64 = 24 * 3600;
-/// One pass over short rows, on a processor without SHA instructions: the slowest case in `docs/performance.md`.
+/// The slowest case of `make bench-cluster`: one pass over short rows, on a processor without SHA instructions.
 const CPU_SECONDS_PER_BYTE: f64 = 20e-9;
 /// The work comes in bursts after each snapshot, and waits for the storage.
 const PROCESSOR_RESERVE: f64 = 2.0;

@@ -1,7 +1,9 @@
 """Restores the same log of a sidecar with `br restore point` and with ours, each into a new cluster."""
 
 import argparse
+import itertools
 import resource
+import statistics
 import tempfile
 import time
 
@@ -22,7 +24,7 @@ def clocks(target: TidbCluster) -> tuple[float, float, float]:
     return time.monotonic(), commands.ru_utime + commands.ru_stime, sum(map(processor_seconds, target.processes))
 
 
-def run(place: Workplace, megabytes: int) -> None:
+def run(place: Workplace, megabytes: int, runs: int) -> None:
     guide = Guide(place, has_sidecar=True)
     guide.source.sql("CREATE TABLE test.events (id BIGINT AUTO_INCREMENT PRIMARY KEY, data VARBINARY(4004))")
     guide.run("br backup full", DATE="first")
@@ -33,8 +35,9 @@ def run(place: Workplace, megabytes: int) -> None:
     expected, ts = guide.source.sql(DIGEST), guide.wait_offered()
     guide.lose_source()
     say(f"{version()}; {sum(file.stat().st_size for file in place.path('log').rglob('*.log')) / 1e6:.0f} MB of log")
-    for tool in "br", "tikv-pitr":
-        target = TidbCluster(place, tool).start_storage()
+    durations: dict[str, list[float]] = {"br": [], "tikv-pitr": []}
+    for number, tool in itertools.product(range(runs), durations):
+        target = TidbCluster(place, f"{tool}-{number}").start_storage()
         if tool == "br":
             target.start_tidb()
         before = clocks(target)
@@ -44,15 +47,19 @@ def run(place: Workplace, megabytes: int) -> None:
         if (target if tool == "br" else target.start_tidb()).sql(DIGEST) != expected:
             raise Failure(f"{tool} has restored other data")
         target.destroy()
+        durations[tool].append(seconds)
+    say("medians: " + ", ".join(f"{tool} {statistics.median(seconds):.1f} s" for tool, seconds in durations.items()))
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--megabytes", type=int, default=500)
+    parser.add_argument("--runs", type=int, default=3)
+    args = parser.parse_args()
     with tempfile.TemporaryDirectory(prefix="tikv-pitr-bench-") as folder:
         place = Workplace(folder)
         try:
-            run(place, parser.parse_args().megabytes)
+            run(place, args.megabytes, args.runs)
         finally:
             place.stop_all()
 
