@@ -93,6 +93,20 @@ def of_many_keys(name: str, definition: str) -> Case:
     return Case(f"many_{name}", f"CREATE TABLE t {definition}; {insert(range(1, 3 * MANY))}", wrong, remaining, unarchived=unarchived, skipped=2)
 
 
+def of_key_spacing() -> Case:
+    """A list of values is indexed by the key if that has few gaps, and is searched otherwise."""
+    tables = {
+        "negative": ("BIGINT", range(-MANY, MANY, 2)), "lowest": ("BIGINT", range(-(1 << 63), MANY - (1 << 63))),
+        "highest": ("BIGINT", range((1 << 63) - MANY, 1 << 63)), "sparse": ("INT", range(0, 100 * MANY, 100)),
+        "from_zero": ("TINYINT UNSIGNED", range(MANY)), "above_signed": ("BIGINT UNSIGNED", range((1 << 63) - 3, (1 << 63) + MANY)),
+    }
+    setup = (
+        f"CREATE TABLE {name} (id {kind} PRIMARY KEY, n INT NOT NULL); INSERT INTO {name} VALUES {', '.join(f'({id}, {n})' for n, id in enumerate(ids))}"
+        for name, (kind, ids) in tables.items()
+    )
+    return Case("key_spacing", ";".join(setup), ";".join(f"UPDATE {name} SET n = -1" for name in tables))
+
+
 def of_outdated(name: str, wrong: str, unarchived: str) -> Case:
     """No guard of a row notices this change after the end of the archive."""
     return Case(f"outdated_{name}", UNIQUE + "; UPDATE t SET n = 1000", wrong, f"{wrong}; {unarchived}", unarchived=unarchived, is_outdated=True)
@@ -169,6 +183,7 @@ HANDLES = {
 CASES = [
     *(of_handle(name, definition, has_key="no_key" not in name) for name, definition in HANDLES.items()),
     *(of_many_keys(name, definition) for name, definition in HANDLES.items()),
+    of_key_spacing(),
     of_guard("case", "VARCHAR(9) COLLATE utf8mb4_general_ci", "'ä'", "'Ä'"),
     of_guard("padding", "VARCHAR(9)", "'a'", "'a '"),
     of_guard("gbk", "VARCHAR(9) CHARSET gbk", "'中a'", "'中A'"),

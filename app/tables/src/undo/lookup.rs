@@ -16,16 +16,35 @@ const DIGEST_BYTES: usize = 16;
 
 /// The literal of the current row, as a string; `None` unless all keys are integers. All values must be [plain](is_plain).
 pub(super) fn select(column: &str, keys: &[&str], literals: &[&str]) -> Option<String> {
-    if keys.iter().any(|it| it.parse::<i64>().is_err()) {
-        return None;
-    }
-    let mut sql = format!("ELT(FIELD({column}, {})", keys.join(", "));
+    let numbers = keys.iter().map(|it| it.parse::<i64>().ok());
+    let numbers: Vec<_> = numbers.collect::<Option<_>>()?;
+    let (position, literals) = match by_offset(&numbers, literals) {
+        Some((first, literals)) => (format!("{column} - {first} + 1"), literals),
+        None => (
+            format!("FIELD({column}, {})", keys.join(", ")),
+            literals.to_vec(),
+        ),
+    };
+    let mut sql = format!("ELT({position}");
     for literal in literals {
         let is_number = literal.starts_with(|c: char| c == '-' || c.is_ascii_digit());
         let quote = if is_number { "'" } else { "" };
         sql.extend([",\n  ", quote, literal, quote]);
     }
     Some(sql + ")")
+}
+
+/// If the keys have few gaps, returns the lowest one, and a literal for each key from there on. That saves a list and its search.
+fn by_offset<'a>(keys: &[i64], literals: &[&'a str]) -> Option<(i64, Vec<&'a str>)> {
+    let (first, last) = (*keys.iter().min()?, *keys.iter().max()?);
+    let offset = |key: i64| usize::try_from(key.abs_diff(first)).ok();
+    // A server may read the literal of the lowest `BIGINT` as a `DECIMAL`.
+    let span = offset(last).filter(|it| *it < 2 * keys.len() && first > i64::MIN)?;
+    let mut listed = vec!["NULL"; span + 1];
+    for (key, literal) in keys.iter().zip(literals) {
+        listed[offset(*key)?] = literal;
+    }
+    Some((first, listed))
 }
 
 /// The condition that these columns have the values of one of the rows. The columns must include the key, and all values must be
@@ -79,6 +98,22 @@ fn image(row: &[&Value<'_>]) -> Vec<u8> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_key_selects_its_literal_by_its_offset_or_from_a_list() {
+        let select = |keys: &[&str]| {
+            select("id", keys, &["1", "'b'", "NULL"]).map(|it| it.replace("\n  ", " "))
+        };
+        assert_eq!(
+            select(&["1", "-2", "-1"]).unwrap(),
+            "ELT(id - -2 + 1, 'b', NULL, NULL, '1')"
+        );
+        assert_eq!(
+            select(&["1", "2", "7"]).unwrap(),
+            "ELT(FIELD(id, 1, 2, 7), '1', 'b', NULL)"
+        );
+        assert_eq!(select(&["1", "2", "'3'"]), None);
+    }
 
     #[test]
     fn different_rows_have_different_images() {

@@ -19,12 +19,12 @@ use crate::Table;
 use crate::zone::Timestamps;
 
 const FIRST_LINE: &str = "-- Written by tikv-pitr tables undo.\n";
-/// A transaction ends after this many rows,
-const MAX_ROWS: usize = 1_000;
-/// or after this much SQL.
-const MAX_BYTES: usize = 4 << 20;
+/// A transaction releases its locks after this many rows,
+const MAX_ROWS: usize = 5_000;
+/// or after this much SQL, which takes about as long.
+const MAX_BYTES: usize = 512 << 10;
 /// The rows of a statement,
-const BATCH_ROWS: usize = 250;
+const BATCH_ROWS: usize = 500;
 /// and those of one with a `CASE`, whose cost grows with their square.
 const CASE_ROWS: usize = 100;
 const BATCH_BYTES: usize = 256 << 10;
