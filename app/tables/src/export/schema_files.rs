@@ -47,7 +47,7 @@ fn session_for<'a>(policies: impl IntoIterator<Item = &'a Name>) -> String {
     }
     format!(
         "{}/*T![placement] SET @@tidb_placement_mode = IF((SELECT COUNT(1) FROM information_schema.placement_policies \
-         WHERE CAST(LOWER(policy_name) AS BINARY) IN ({})) = {}, @@GLOBAL.tidb_placement_mode, 'IGNORE')*/;\n",
+         WHERE CONVERT(LOWER(policy_name) USING binary) IN ({})) = {}, @@GLOBAL.tidb_placement_mode, 'IGNORE')*/;\n",
         session(),
         Vec::from_iter(names.iter().map(String::as_str)).join(", "),
         names.len()

@@ -52,17 +52,17 @@ fn by_offset<'a>(keys: &[i64], literals: &[&'a str]) -> Option<(i64, Vec<&'a str
 pub(super) fn is_among(columns: &[&str], rows: &[Vec<&Value<'_>>]) -> String {
     let part = |(at, name): (usize, &&str)| {
         let bytes = if rows.iter().any(|row| is_number(row[at])) {
-            format!("CAST(CAST({name} AS CHAR({NUMBER_LENGTH})) AS BINARY)")
+            bytes_of(&format!("CAST({name} AS CHAR({NUMBER_LENGTH}))"))
         } else {
-            format!("CAST({name} AS BINARY)")
+            bytes_of(name)
         };
         // A value beyond `max_allowed_packet` yields NULL, which must not pass for a NULL in the column.
         format!("IF({name} IS NULL, '{NULL}', CONCAT(LENGTH({bytes}), ':', {bytes}))")
     };
     let parts: Vec<_> = columns.iter().enumerate().map(part).collect();
     let mut sql = format!(
-        "LEFT(SHA2(CAST(CONCAT_WS(' ', {}) AS BINARY), 256), {}) IN (",
-        parts.join(", "),
+        "LEFT(SHA2({}, 256), {}) IN (",
+        bytes_of(&format!("CONCAT_WS(' ', {})", parts.join(", "))),
         2 * DIGEST_BYTES
     );
     for (at, row) in rows.iter().enumerate() {
@@ -70,6 +70,11 @@ pub(super) fn is_among(columns: &[&str], rows: &[Vec<&Value<'_>>]) -> String {
         sql.extend([if at == 0 { "\n  '" } else { ",\n  '" }, &digest, "'"]);
     }
     sql + ")"
+}
+
+/// The bytes of an expression. `CAST(… AS BINARY)` would not do: TiDB may truncate a `VARCHAR(n)` to `n` bytes.
+pub(super) fn bytes_of(expression: &str) -> String {
+    format!("CONVERT({expression} USING binary)")
 }
 
 /// Returns whether a server converts the value to its text and back without any change.

@@ -9,6 +9,7 @@ use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
 use pitr_foundation::plural::counted;
 use pitr_rows::value::Value;
+use prost::Message;
 
 use super::Counts;
 use super::edit::{Change, Decision, Edit, Values};
@@ -258,7 +259,7 @@ impl Writer<'_> {
             (None, None) => return self.skip(key, None),
         };
         self.count_retyped(&change, change.present.as_ref());
-        self.script.add(statement)?;
+        self.script.add(statement, edit.encoded_len())?;
         self.record(key, &change)
     }
 
@@ -287,12 +288,12 @@ impl Writer<'_> {
                     continue;
                 };
                 match (is_inserting, &change.present, &change.restored) {
-                    (false, Some(row), _) => {
-                        self.script.add(Statement::delete(target, key, row)?)?
-                    }
-                    (true, _, Some(row)) => {
-                        self.script.add(Statement::insert(target, key, row)?)?
-                    }
+                    (false, Some(row), _) => self
+                        .script
+                        .add(Statement::delete(target, key, row)?, edit.encoded_len())?,
+                    (true, _, Some(row)) => self
+                        .script
+                        .add(Statement::insert(target, key, row)?, edit.encoded_len())?,
                     _ => {}
                 }
                 if is_inserting {

@@ -23,6 +23,8 @@ const FIRST_LINE: &str = "-- Written by tikv-pitr tables undo.\n";
 const MAX_ROWS: usize = 5_000;
 /// or after this much SQL, which takes about as long.
 const MAX_BYTES: usize = 512 << 10;
+/// The stored versions of the rows of a transaction, or of a statement. TiDB holds whole rows in memory, however short their SQL is.
+const MAX_STORED_BYTES: usize = 8 << 20;
 /// The rows of a statement,
 const BATCH_ROWS: usize = 500;
 /// and those of one with a `CASE`, whose cost grows with their square.
@@ -47,13 +49,24 @@ pub(super) struct Script {
     /// The rows and bytes of the open transaction.
     rows: usize,
     bytes: usize,
+    stored_bytes: usize,
 }
 
 #[derive(Default)]
 struct Batch {
     rows: Vec<Row>,
     bytes: usize,
+    stored_bytes: usize,
     has_case: bool,
+}
+
+impl Batch {
+    fn is_full(&self) -> bool {
+        let max_rows = if self.has_case { CASE_ROWS } else { BATCH_ROWS };
+        self.rows.len() >= max_rows
+            || self.bytes >= BATCH_BYTES
+            || self.stored_bytes >= MAX_STORED_BYTES
+    }
 }
 
 impl Script {
@@ -65,6 +78,7 @@ impl Script {
             is_in_group: false,
             rows: 0,
             bytes: 0,
+            stored_bytes: 0,
         })
     }
 
@@ -138,25 +152,20 @@ impl Script {
         ))
     }
 
-    /// Adds a row to a statement, which may be written after those of later rows.
-    pub fn add(&mut self, statement: Statement) -> Result<(), Failure> {
+    /// Adds a row to a statement, which may be written after those of later rows. `stored_bytes` is the size of its versions.
+    pub fn add(&mut self, statement: Statement, stored_bytes: usize) -> Result<(), Failure> {
         let Statement { shape, row, .. } = statement;
         // The server could not compute the digest of a row that exceeds `max_allowed_packet`.
         let bytes = row.bytes();
-        if statement.is_solitary || bytes >= BATCH_BYTES {
-            return self.write_statement(&shape, &[row]);
-        }
-        let mut batch = self.batches.remove(&shape).unwrap_or_default();
+        let is_solitary = statement.is_solitary || bytes >= BATCH_BYTES;
+        let open = (!is_solitary).then(|| self.batches.remove(&shape));
+        let mut batch = open.flatten().unwrap_or_default();
         batch.bytes += bytes;
+        batch.stored_bytes += stored_bytes;
         batch.has_case |= row.needs_case();
         batch.rows.push(row);
-        let max_rows = if batch.has_case {
-            CASE_ROWS
-        } else {
-            BATCH_ROWS
-        };
-        if batch.rows.len() >= max_rows || batch.bytes >= BATCH_BYTES {
-            return self.write_statement(&shape, &batch.rows);
+        if is_solitary || batch.is_full() {
+            return self.write_statement(&shape, &batch);
         }
         if self.batches.len() == OPEN_BATCHES {
             self.end_batches()?;
@@ -168,10 +177,10 @@ impl Script {
     /// Writes the rows that were added, so that later ones follow them.
     pub fn end_batches(&mut self) -> Result<(), Failure> {
         let mut batches = std::mem::take(&mut self.batches).into_iter();
-        batches.try_for_each(|(shape, batch)| self.write_statement(&shape, &batch.rows))
+        batches.try_for_each(|(shape, batch)| self.write_statement(&shape, &batch))
     }
 
-    fn write_statement(&mut self, shape: &Shape, rows: &[Row]) -> Result<(), Failure> {
+    fn write_statement(&mut self, shape: &Shape, batch: &Batch) -> Result<(), Failure> {
         if self.zone != shape.zone {
             self.zone.clone_from(&shape.zone);
             self.write(&format!("SET time_zone = {};\n", shape.zone))?;
@@ -179,12 +188,16 @@ impl Script {
         if self.rows == 0 && !self.is_in_group {
             self.write(BEGIN)?;
         }
-        let sql = shape.sql(rows);
+        let sql = shape.sql(&batch.rows);
         self.write(&sql)?;
         self.write(";\nSET @rows = @rows + ROW_COUNT();\n")?;
-        self.rows += rows.len();
+        self.rows += batch.rows.len();
+        self.stored_bytes += batch.stored_bytes;
         self.bytes += sql.len();
-        if !self.is_in_group && (self.rows >= MAX_ROWS || self.bytes >= MAX_BYTES) {
+        let is_full = self.rows >= MAX_ROWS
+            || self.bytes >= MAX_BYTES
+            || self.stored_bytes >= MAX_STORED_BYTES;
+        if is_full && !self.is_in_group {
             self.commit()?;
         }
         Ok(())
@@ -194,7 +207,7 @@ impl Script {
         if self.rows > 0 {
             self.write("EXECUTE rollback_if_altered;\nCOMMIT;\nSET @restored = @restored + @rows, @rows = 0;\n")?;
         }
-        (self.rows, self.bytes) = (0, 0);
+        (self.rows, self.bytes, self.stored_bytes) = (0, 0, 0);
         Ok(())
     }
 
@@ -211,7 +224,7 @@ impl Script {
     pub fn end_group(&mut self, keys: usize) -> Result<(), Failure> {
         self.end_batches()?;
         let is_complete = format!("@rows = {} AND @altered = 0", self.rows);
-        (self.is_in_group, self.rows, self.bytes) = (false, 0, 0);
+        (self.is_in_group, self.rows, self.bytes, self.stored_bytes) = (false, 0, 0, 0);
         self.write(&format!(
             "SET @statement = IF({is_complete}, 'COMMIT', 'ROLLBACK');\n\
              PREPARE conditional FROM @statement;\n\

@@ -12,7 +12,7 @@ use pitr_rows::sql::{identifier, portable_literal};
 use pitr_rows::value::Value;
 
 use super::edit::Values;
-use super::lookup;
+use super::lookup::{self, bytes_of};
 use super::target::Target;
 use crate::zone::Timestamps;
 
@@ -261,10 +261,7 @@ impl Row {
 
     /// Returns whether a statement with many rows may need a `CASE` for it.
     pub fn needs_case(&self) -> bool {
-        let has_integer_key = matches!(
-            self.plain_key.as_deref(),
-            Some([Value::Int(_) | Value::Uint(_)])
-        );
+        let has_integer_key = matches!(&self.key[..], [key] if key.parse::<i64>().is_ok());
         let are_values_listed = self.is_plain.iter().all(|it| *it && has_integer_key);
         let is_guard_listed = self
             .guard
@@ -474,7 +471,7 @@ fn has_value(target: &Target, at: usize, value: &Value<'_>) -> String {
     )
 }
 
-/// A cast of GBK yields GBK, although UTF-8 is stored.
+/// The bytes of a GBK column are in GBK, although UTF-8 is stored.
 fn compared(name: &str, charset: &str, value: &Value<'_>) -> String {
     if charset.starts_with("gb") && matches!(value, Value::Text(_) | Value::Set(..)) {
         format!("CONVERT({name} USING utf8mb4)")
@@ -488,12 +485,12 @@ fn equals(name: &str, value: &Value<'_>, literal: &str) -> String {
     match value {
         Value::Null => format!("{name} IS NULL"),
         // A SET with many members has no exact number.
-        Value::Text(_) | Value::Set(..) => format!("CAST({name} AS BINARY) = {literal}"),
+        Value::Text(_) | Value::Set(..) => format!("{} = {literal}", bytes_of(name)),
         Value::Enum(..) | Value::Bit(..) => format!("CAST({name} AS UNSIGNED) = {literal}"),
         // As JSON, a date differs from its text. TiKV formats JSON otherwise than TiDB, and does not evaluate this function.
-        Value::Json(_) => {
-            format!("CAST(JSON_PRETTY({name}) AS BINARY) = CAST(JSON_PRETTY({literal}) AS BINARY)")
-        }
+        Value::Json(_) => [name, literal]
+            .map(|it| bytes_of(&format!("JSON_PRETTY({it})")))
+            .join(" = "),
         _ => format!("{name} = {literal}"),
     }
 }
@@ -521,11 +518,11 @@ mod tests {
         assert_eq!(guard("", Value::Bit(5, 1)), "CAST(`a``b` AS UNSIGNED) = 5");
         assert_eq!(
             guard("utf8mb4", text("it's ")),
-            "CAST(`a``b` AS BINARY) = 'it''s '"
+            "CONVERT(`a``b` USING binary) = 'it''s '"
         );
         assert_eq!(
             guard("gbk", text("中")),
-            "CAST(CONVERT(`a``b` USING utf8mb4) AS BINARY) = '中'"
+            "CONVERT(CONVERT(`a``b` USING utf8mb4) USING binary) = '中'"
         );
         assert!(!guard("utf8mb4", text("\\';\n")).contains(['\\', '\n', ';']));
     }

@@ -402,10 +402,10 @@ fn the_file_has_bounded_transactions_and_replaces_only_an_earlier_undo() {
     for _ in 0..2 {
         let mut script = Script::create(&path, false).unwrap();
         script.begin([Ts::new(1); 3], &[], false).unwrap();
-        for id in 0..2_001 {
+        for id in 0..10_001 {
             let (key, row) = (row_key(100, &int_handle(id)), vec![Value::Int(id); 3]);
             let statement = Statement::delete(&targets[0], &key, &row).unwrap();
-            script.add(statement).unwrap();
+            script.add(statement, 0).unwrap();
         }
         script.publish(&Counts::default()).unwrap();
     }
@@ -415,12 +415,28 @@ fn the_file_has_bounded_transactions_and_replaces_only_an_earlier_undo() {
     let count = |word: &str| text.matches(word).count();
     assert_eq!(
         ["BEGIN ", "COMMIT;", "DELETE", "NOT VERIFIED"].map(count),
-        [3, 3, 9, 1]
+        [3, 3, 21, 1]
     );
 
     fs::write(&path, "-- a dump").unwrap();
     let failure = Script::create(&path, false).err().unwrap();
     assert_eq!(failure.code, Code::CannotWriteFile);
+}
+
+#[test]
+fn large_rows_end_a_transaction_although_their_sql_is_short() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("undo.sql");
+    let targets = Target::of_tables(&[table(Key::Clustered)], None).unwrap();
+    let mut script = Script::create(&path, false).unwrap();
+    for id in 0..24 {
+        let (key, row) = (row_key(100, &int_handle(id)), vec![Value::Int(id); 3]);
+        let statement = Statement::delete(&targets[0], &key, &row).unwrap();
+        script.add(statement, 1 << 20).unwrap();
+    }
+    script.publish(&Counts::default()).unwrap();
+    let text = fs::read_to_string(&path).unwrap();
+    assert_eq!(text.matches("COMMIT;").count(), 3);
 }
 
 #[test]
