@@ -46,8 +46,8 @@ class TableBenchmarks(unittest.TestCase):
 
     def test_the_undo_is_compared_with_the_update(self) -> None:
         with contextlib.redirect_stdout(io.StringIO()) as printed:
-            table_undo.main(["--rows", "2000", "--program", str(TARGET / "tikv-pitr")])
-        self.assertEqual(printed.getvalue().count("times as long"), 1)
+            table_undo.main(["--rows", "2000", "--runs", "1", "--program", str(TARGET / "tikv-pitr")])
+        self.assertEqual(printed.getvalue().count("times as long as the UPDATE"), 1)
 
 
 class OperatorScale(unittest.TestCase):

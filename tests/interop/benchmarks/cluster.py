@@ -96,12 +96,20 @@ class Bench:
         cost.show("  its summary, by `serve`", "with the wait for the job")
         return folder
 
-    def capture(self, name: str, first: int, count: int, *flags: object) -> float:
-        with measured(self.source.process, self.sidecar.process) as cost:
-            self.load(first, count, *flags)
-            self.wait_logged()
-        rate = count * self.row_bytes / 1e6 / max(cost.own_cpu, 0.01)
-        cost.show(name, "" if self.is_builtin else f"{rate:.1f} MB per CPU second")
+    def capture(self, name: str, first: int, count: int, *flags: object, step: int = 1) -> float:
+        """Each run writes an equal part of the rows."""
+
+        def part(start: int, end: int) -> Cost:
+            with measured(self.source.process, self.sidecar.process) as cost:
+                self.load(first + start * step, end - start, "-step", step, *flags)
+                self.wait_logged()
+            return cost
+
+        parts = min(len(self.runs), count)
+        costs = [part(count * number // parts, count * (number + 1) // parts) for number in range(parts)]
+        cost, megabytes = sorted(costs, key=lambda cost: cost.own_cpu)[(parts - 1) // 2], count * self.row_bytes / 1e6 / parts
+        rate = megabytes / max(cost.own_cpu, 0.01)
+        cost.show(f"{name}, {megabytes:.0f} MB", "" if self.is_builtin else f"{rate:.1f} MB per CPU second")
         return rate
 
     def append(self) -> None:
@@ -227,7 +235,7 @@ class Bench:
             self.load(1, max(self.fifth // 20, 1), "-step", 100, "-seed", 2)
             sparse = self.wait_logged()
         if {"scattered", "derived"} & set(self.cases):
-            self.capture("capture, scattered", 0, self.fifth, "-step", 5, "-seed", 1)
+            self.capture("capture, scattered", 0, self.fifth, "-seed", 1, step=5)
             scattered = self.wait_logged()
         self.sidecar.stop()
         with ThreadPoolExecutor() as pool:
@@ -307,7 +315,7 @@ def main(argv: list[str] | None = None) -> None:
     parser.add_argument("--row-bytes", type=int, nargs="+", default=[1000, 139])
     parser.add_argument("--mode", nargs="+", choices=MODES, default=list(MODES), help="who writes the log")
     parser.add_argument("--only", nargs="+", choices=CASES, default=CASES, metavar="CASE", help=f"some of: {', '.join(CASES)}")
-    parser.add_argument("--runs", type=int, default=3, help="of each restore and baseline; the median is shown")
+    parser.add_argument("--runs", type=int, default=3, help="of each capture, restore and baseline; the median is shown")
     parser.add_argument("--without-sha", action="store_true", help="hide the SHA instructions of the processor")
     overhead.add_arguments(parser)
     args = parser.parse_args(argv)

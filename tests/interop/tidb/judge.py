@@ -269,10 +269,7 @@ class Judge:
                         if "invalid dates" not in str(failure) or format != "csv" or not with_invalid_dates(state):
                             raise
                         same("the database after a refusal", None, session.database(name))
-                        # Without the refusal, the other tables must be exact.
-                        script = dump.folder / "load.sh"
-                        script.write_bytes(script.read_bytes().replace(b"/*!99999 TRUE OR */", b""))
-                        run_client("sh", script, port=port)
+                        load_despite_invalid_dates(dump.folder / "load.sh", port)
                         self.compare(port, subject, state, except_for=with_invalid_dates(state))
                     else:
                         self.compare(port, subject, state)
@@ -294,6 +291,17 @@ class Judge:
 
 def name_of(state: State) -> str:
     return quoted(state.name, *filter(None, [state.table]))
+
+
+def load_despite_invalid_dates(script: pathlib.Path, port: int) -> None:
+    """Removes the refusal, so that the other tables can be compared."""
+    script.write_bytes(script.read_bytes().replace(b"/*!99999 TRUE OR */", b""))
+    try:
+        run_client("sh", script, port=port)
+    except Failure as failure:
+        # Such dates in a key become duplicates, which the script reports after it has loaded everything.
+        if "load is incomplete" not in str(failure):
+            raise
 
 
 def with_invalid_dates(state: State) -> set[str]:
