@@ -152,7 +152,7 @@ class WithBothVersions(unittest.TestCase):
         self.assert_checkpoint_advances()
 
     def assert_leaves_jobs_to(self, released: Serve, current: Serve) -> None:
-        """A released coordinator takes no lock, so a current process behind it must not run the same jobs."""
+        """A current process behind a released coordinator must not run the same jobs, although releases before 0.3.0 take no lock."""
         self.wait("the current process announces its settings", lambda: read_folder(self.client, "/tikv-pitr/v1/precedence"))
         if not self.shares_election:
             self.assert_checkpoint_advances()
@@ -160,7 +160,7 @@ class WithBothVersions(unittest.TestCase):
 
         self.assert_leads(released)
         self.assertFalse(current.election()["leads"])
-        self.assertEqual(read_folder(self.client, JOB_LOCKS), {})
+        self.assertLessEqual(set(read_folder(self.client, JOB_LOCKS).values()), {released.page().get("daemon", "").encode()})
         self.assertNotIn(JOBS_STARTED, current.log.read_text())
 
     def assert_runs_jobs(self, current: Serve) -> None:
