@@ -5,8 +5,8 @@ use std::path::Path;
 use pitr_failure::{Code, Failure};
 use pitr_foundation::ranges::prefix_range;
 use rocksdb::{
-    BlockBasedOptions, Cache, DB, DBCompressionType, IteratorMode, Options, ReadOptions,
-    WriteOptions,
+    BlockBasedIndexType, BlockBasedOptions, Cache, DB, DBCompressionType, IteratorMode, Options,
+    ReadOptions, WriteOptions,
 };
 
 /// The size of each of two write buffers, and of the block cache.
@@ -29,6 +29,9 @@ impl Spill {
         table.set_cache_index_and_filter_blocks(true);
         // Most reads look for an entry that does not exist.
         table.set_bloom_filter(10.0, false);
+        // The whole filter or index of a large file would exceed its shard of the cache, and be read again for each lookup.
+        table.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
+        table.set_partition_filters(true);
         let mut options = Options::default();
         options.create_if_missing(true);
         options.set_block_based_table_factory(&table);
