@@ -166,6 +166,10 @@ impl Selection {
         let mut worker = plan.worker_options(options.temp_dir);
         // Not as many as for a restore: somebody waits for it.
         worker.attempts = ATTEMPTS;
+        // Unlike a restore, a scan has a reader that needs memory while the next partitions are sorted.
+        if options.access == Access::Scan {
+            worker.sort_memory /= 2;
+        }
         // Nothing is kept of an empty one.
         let is_empty = index.is_none() && plan.is_empty();
         let index = match (index, options.access) {
