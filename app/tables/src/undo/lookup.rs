@@ -16,8 +16,8 @@ const DIGEST_BYTES: usize = 16;
 
 /// The literal of the current row, as a string; `None` unless all keys are integers. All values must be [plain](is_plain).
 pub(super) fn select(column: &str, keys: &[&str], literals: &[&str]) -> Option<String> {
-    let numbers = keys.iter().map(|it| it.parse::<i64>().ok());
-    let numbers: Vec<_> = numbers.collect::<Option<_>>()?;
+    let parsed = keys.iter().map(|it| it.parse::<i64>().ok());
+    let numbers: Vec<_> = parsed.collect::<Option<_>>()?;
     let (position, literals) = match by_offset(&numbers, literals) {
         Some((first, literals)) => (format!("{column} - {first} + 1"), literals),
         None => (
