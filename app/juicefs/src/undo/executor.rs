@@ -12,13 +12,15 @@ use rustix::fs::XattrFlags;
 use rustix::io::Errno;
 
 use super::mounted::{Handle, Mounted};
-use super::plan::{ASIDE, Contents, Extended, Place, Plan, Reset, Stamp, Step, Task, Time, Work};
+use super::plan::{Contents, Extended, Place, Plan, Reset, Stamp, Step, Task, Time, Work};
 
 const SET_ID_BITS: u32 = 0o6000;
 /// Extended attributes of users need these permissions.
 const READ_WRITE: u32 = 0o600;
 /// The limit of Linux.
 const MAX_VALUE_BYTES: usize = 64 << 10;
+const NOT_IN_TRASH: &str =
+    "it was changed or removed in the trash; run the command again to copy it from the archive";
 
 /// What became of a task.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -137,7 +139,7 @@ impl Executor<'_> {
             if let Some((source, name, _)) = self.find(step, &step.to)?
                 && let Some((target, old)) = self.mount.parent_of(&step.from, false)?
                 && !self.rename(step, &source, name, &target, old)?
-                && matches!(&step.to, Place::Own(path) if !path.0.starts_with(ASIDE.as_bytes()))
+                && step.to.is_staged()
             {
                 failure = Some(Outcome::Failed(format!(
                     "another file has taken the name of {}, which is in {} now",
@@ -151,6 +153,13 @@ impl Executor<'_> {
 
     /// Returns the folder, the name and the attributes of the inode of a step, if it is at this place.
     fn find<'p>(&self, step: &Step, place: &'p Place) -> io::Result<Option<Found<'p>>> {
+        if let Place::Trash(trashed) = place
+            && let Some((folder, name)) = self.mount.parent_of_path(&trashed.entry)?
+            && let Some(seen) = self.mount.stat(&folder, name)?
+            && (seen.stamp, seen.changed) == (step.stamp, trashed.changed)
+        {
+            return Ok(Some((folder, name, seen.stamp)));
+        }
         let Some((folder, name)) = self.mount.parent_of(place, false)? else {
             return Ok(None);
         };
@@ -166,6 +175,8 @@ impl Executor<'_> {
                 Place::Volume(_) => Outcome::Kept,
                 Place::Own(_) if may_be_done => Outcome::Done,
                 Place::Own(_) => Outcome::Failed("it was removed from the undo folder".to_owned()),
+                // Even after an interruption it does not count as done, because the trash may have been emptied.
+                Place::Trash(_) => Outcome::Failed(NOT_IN_TRASH.to_owned()),
             });
         };
         let is_compared = !step.from.is_own() && !stamp.is_folder;

@@ -22,7 +22,7 @@ use rustix::fs::{
 use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
 
-use super::plan::{Place, Places, Slot, Stamp, Time};
+use super::plan::{Place, Places, Raw, Slot, Stamp, Time};
 
 /// The file with the real modes of folders, in the folder of an undo.
 const MODES: &str = "modes";
@@ -413,19 +413,45 @@ impl Mounted {
                 let parent = self.locate(*folder, search)?;
                 parent.map(|parent| (parent, &name.0[..]))
             }
-            Place::Own(relative) => {
-                let mut names = path::split(&relative.0);
-                let last = names.pop();
-                self.own_folder(&names, creates)?.zip(last)
-            }
+            Place::Own(relative) => self.own_parent(relative, creates)?,
+            Place::Trash(trashed) => self.own_parent(&trashed.staged, creates)?,
         })
+    }
+
+    fn own_parent<'p>(
+        &self,
+        relative: &'p Raw,
+        creates: bool,
+    ) -> io::Result<Option<(Arc<Handle>, &'p [u8])>> {
+        let mut names = path::split(&relative.0);
+        let last = names.pop();
+        Ok(self.own_folder(&names, creates)?.zip(last))
+    }
+
+    /// Returns the folder and the last name of a path that is relative to the mount point.
+    pub fn parent_of_path<'p>(
+        &self,
+        relative: &'p Raw,
+    ) -> io::Result<Option<(Arc<Handle>, &'p [u8])>> {
+        let mut names = path::split(&relative.0);
+        let last = names.pop();
+        Ok(self.descend(self.root.clone(), &names, false)?.zip(last))
     }
 
     /// Returns a folder below that of the undo.
     pub fn own_folder(&self, names: &[&[u8]], creates: bool) -> io::Result<Option<Arc<Handle>>> {
-        let Some(mut folder) = self.own.get().cloned() else {
-            return Ok(None);
-        };
+        match self.own.get() {
+            Some(folder) => self.descend(folder.clone(), names, creates),
+            None => Ok(None),
+        }
+    }
+
+    fn descend(
+        &self,
+        mut folder: Arc<Handle>,
+        names: &[&[u8]],
+        creates: bool,
+    ) -> io::Result<Option<Arc<Handle>>> {
         for name in names {
             let mut found = self.child(&folder, name)?;
             if found.is_none() && creates {

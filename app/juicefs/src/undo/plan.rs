@@ -64,17 +64,52 @@ pub(super) enum Place {
     Volume(Slot),
     /// A relative path in the folder of the undo.
     Own(Raw),
+    /// In the trash of JuiceFS, until the file leaves it. Nothing can be renamed into the trash, so it is staged afterwards.
+    Trash(Box<Trashed>),
+}
+
+/// See [`Place::Trash`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Trashed {
+    /// The path of the entry, relative to the mount point.
+    pub entry: Raw,
+    /// Its change time, which shows that it is still as the archive has it.
+    pub changed: Time,
+    /// A relative path in the folder of the undo.
+    pub staged: Raw,
 }
 
 impl Place {
     /// The place of the item with this key while it is prepared, or while it makes room for another one.
     pub fn staged(key: u64) -> Self {
-        Place::Own(Raw(format!("{STAGED}/{}", staged_name(key)).into_bytes()))
+        Place::Own(staged_path(key))
     }
 
-    pub fn is_own(&self) -> bool {
-        matches!(self, Place::Own(_))
+    /// The place of the item with this key if it stays in the trash until the plan is executed.
+    pub fn trashed(key: u64, entry: Raw, changed: Time) -> Self {
+        Place::Trash(Box::new(Trashed {
+            entry,
+            changed,
+            staged: staged_path(key),
+        }))
     }
+
+    /// Whether it is out of the users' sight.
+    pub fn is_own(&self) -> bool {
+        !matches!(self, Place::Volume(_))
+    }
+
+    pub fn is_staged(&self) -> bool {
+        match self {
+            Place::Volume(_) => false,
+            Place::Own(path) => !path.0.starts_with(ASIDE.as_bytes()),
+            Place::Trash(_) => true,
+        }
+    }
+}
+
+fn staged_path(key: u64) -> Raw {
+    Raw(format!("{STAGED}/{}", staged_name(key)).into_bytes())
 }
 
 /// The last name of [`Place::staged`].

@@ -12,7 +12,7 @@ use pitr_volume::path::VolumePath;
 use super::changes::{Changes, Item, Object, key_of};
 use super::live::Live;
 use super::mounted::Seen;
-use super::plan::{Action, Change, Extended, Problem, Reset, Slot, Stamp, Task, Time, Work};
+use super::plan::{Action, Change, Extended, Place, Problem, Reset, Slot, Stamp, Task, Time, Work};
 
 pub(super) const CHANGED: &str = "it was changed after the burst";
 pub(super) const MOVED: &str = "it was moved or deleted after the burst";
@@ -31,8 +31,8 @@ const INSIDE_ITSELF: &str = "its former folder is inside it now";
 const UNREACHABLE: &str =
     "its folder is outside the mount, or was moved or deleted after the end of the archive";
 
-/// What is ready in [`Place::staged`](super::plan::Place::staged), or why it is not, by the key of its item.
-pub(super) type Staged = HashMap<u64, Result<Stamp, Problem>>;
+/// What is ready to be restored and where it waits, or why it is not ready, by the key of its item.
+pub(super) type Staged = HashMap<u64, Result<(Stamp, Place), Problem>>;
 
 /// What earlier runs have done.
 #[derive(Default)]
@@ -199,6 +199,14 @@ impl<'a> Planner<'a> {
                 link: it.link.clone(),
             })
             .collect()
+    }
+
+    /// Where the item with this key waits while it has no name in the volume.
+    pub fn staged_place(&self, key: u64) -> Place {
+        match self.staged.get(&key) {
+            Some(Ok((_, place))) => place.clone(),
+            _ => Place::staged(key),
+        }
     }
 
     /// What is not undone, once for each path.
@@ -373,7 +381,7 @@ impl<'a> Planner<'a> {
                 .find(|slot| !object.is_overwritten && is_back(slot))
                 .or_else(|| self.restored_name(object));
             if let Some(staged) = self.staged.get(&new.item.key) {
-                new.stamp = staged.clone()?;
+                new.stamp = staged.as_ref().map_err(Clone::clone)?.0;
             }
         }
         to.transpose().map(|_| true)

@@ -150,7 +150,7 @@ impl<'a> Scheduler<'a> {
     fn step(&self, position: usize, is_last: bool) -> Step {
         let own = self.at(position);
         let place = |slot: &Option<Slot>| slot.clone().map(Place::Volume);
-        let staged = || Place::staged(own.item.key);
+        let staged = || self.planner.staged_place(own.item.key);
         let aside = || self.asides.get(&position).cloned();
         let is_hidden = own.stamp.is_folder && !own.item.is_rename();
         Step {

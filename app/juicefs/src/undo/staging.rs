@@ -53,8 +53,8 @@ pub(super) fn missing_copies(
     Ok(missing)
 }
 
-/// Creates the folders and links among `needs`, and adds all of them to `staged`, which has the copies that failed. Returns how many
-/// folders lack an attribute.
+/// Creates the folders and links among `needs`, and adds all of them to `staged`, which has the copies that failed and the files that
+/// stay in the trash. Returns how many folders lack an attribute.
 pub(super) fn complete(
     mount: &Mounted,
     changes: &Changes,
@@ -74,7 +74,7 @@ pub(super) fn complete(
     for (need, result) in open.into_iter().zip(results) {
         without_attributes += u64::from(matches!(result, Ok((_, false))));
         let stamp = result
-            .map(|(stamp, _)| stamp)
+            .map(|(stamp, _)| (stamp, Place::staged(key_of(need))))
             .map_err(|error| Problem::Failed(error.to_string()));
         staged.insert(key_of(need), stamp);
     }

@@ -21,7 +21,7 @@ use super::changes::{Changes, Folder, Name, Object, Version};
 use super::executor::{Outcome, execute};
 use super::journal::{self, Target, Undo};
 use super::mounted::Mounted;
-use super::plan::{Problem, Slot, Stamp, Time, Work, staged_name};
+use super::plan::{Place, Problem, Raw, Slot, Stamp, Time, Work, staged_name};
 use super::planner::{CHANGED, LATER, MOVED, OCCUPIED, ONLY_COPY, Staged};
 use super::{UNDO_FOLDER, rounds, staging};
 use crate::contents::check::State;
@@ -48,6 +48,8 @@ struct World {
     after: Snapshot,
     /// Paths whose contents are not in the bucket.
     lost: Vec<&'static str>,
+    /// Deleted files are not copied, but left in the trash for the plan.
+    uses_trash: bool,
     /// Folders whose deletion after the burst has reached the archive.
     deleted_later: Vec<u64>,
     /// The states that [`World::mark`] has recorded. The position of each is its point in time.
@@ -67,6 +69,7 @@ impl World {
             before: Snapshot::new(),
             after: Snapshot::new(),
             lost: Vec::new(),
+            uses_trash: false,
             deleted_later: Vec::new(),
             marks: Vec::new(),
             period: [0; 2],
@@ -369,6 +372,10 @@ impl World {
                 staged.insert(item.key, Err(Problem::Contents(State::Lost)));
                 continue;
             }
+            if let Some(place) = self.place_in_trash(item.key, version) {
+                staged.insert(item.key, Ok((version.stamp, place)));
+                continue;
+            }
             if let Some(first) = first_names.get(&inode) {
                 fs::hard_link(first, &path).unwrap();
             } else if *kind == Kind::Link {
@@ -383,6 +390,21 @@ impl World {
             }
             first_names.entry(inode).or_insert(path);
         }
+    }
+
+    fn place_in_trash(&self, key: u64, version: &Version) -> Option<Place> {
+        if !self.uses_trash || version.names.len() > 1 {
+            return None;
+        }
+        let mut entries = fs::read_dir(self.dir.path().join("trash")).ok()?;
+        entries.find_map(|entry| {
+            let entry = entry.unwrap();
+            let seen = entry.metadata().unwrap();
+            let path = Raw([b"../trash/", entry.file_name().as_bytes()].concat());
+            let changed = (seen.ctime(), seen.ctime_nsec().try_into().unwrap());
+            let is_intact = (seen.ino(), seen.len()) == (version.stamp.inode, version.stamp.length);
+            is_intact.then(|| Place::trashed(key, path, changed))
+        })
     }
 
     /// Returns the paths that were not reverted.
@@ -597,6 +619,67 @@ fn an_undo_that_is_killed_at_any_step_is_resumed_or_reverted() {
             }
         }
     }
+}
+
+/// Kills an undo of files in the trash after each number of steps, and passes what it left to `check`.
+fn kill_undos_from_the_trash(check: impl Fn(&World, &str)) {
+    for steps in 1.. {
+        let mut world = World::with(
+            "mkdir d; write d/a; write d/b; write c; write e",
+            "rm d/a; rm d/b; rm d; rm c; rm e; write e",
+        );
+        world.uses_trash = true;
+        let is_complete = world.try_undo(steps).is_ok();
+        check(&world, &format!("after {steps} steps"));
+        if is_complete {
+            assert!(steps > 6);
+            break;
+        }
+    }
+}
+
+#[test]
+fn an_undo_from_the_trash_is_resumed_without_a_copy() {
+    kill_undos_from_the_trash(|world, when| {
+        assert_eq!(world.undo(), Problems::new(), "{when}");
+        world.assert_is(&world.before, when);
+        for (number, inode) in world.snapshot() {
+            let is_original = world.before.contains_key(&number);
+            assert!(is_original || inode.kind == Kind::Folder, "{when}");
+        }
+    });
+}
+
+#[test]
+fn an_undo_from_the_trash_is_reverted_at_any_step() {
+    kill_undos_from_the_trash(|world, when| {
+        assert_eq!(world.revert(), [""; 0], "{when}");
+        world.assert_is(&world.after, when);
+    });
+}
+
+#[test]
+fn a_resumed_undo_copies_what_has_left_the_trash() {
+    kill_undos_from_the_trash(|world, when| {
+        let dir = world.dir.path();
+        fs::rename(dir.join("trash"), dir.join("emptied")).unwrap();
+        assert_eq!(world.undo(), Problems::new(), "{when}");
+        world.assert_is(&world.before, when);
+    });
+}
+
+#[test]
+fn a_resumed_undo_copies_what_was_edited_in_the_trash() {
+    kill_undos_from_the_trash(|world, when| {
+        for entry in fs::read_dir(world.dir.path().join("trash")).unwrap() {
+            let path = entry.unwrap().path();
+            if path.is_file() {
+                fs::write(path, "edited in the trash").unwrap();
+            }
+        }
+        assert_eq!(world.undo(), Problems::new(), "{when}");
+        world.assert_is(&world.before, when);
+    });
 }
 
 #[test]

@@ -2,6 +2,9 @@
 //!
 //! The trash has a folder for each hour in UTC, and calls an entry `FOLDER-INODE-NAME`. Only root may rename one, and only through a
 //! mount of the whole volume. A file that cannot be taken is copied instead.
+//!
+//! Linux runs the renames between the folders of a mount one at a time, so their number decides how long an undo takes. Most files
+//! therefore stay in the trash until the plan moves them to their places.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::fs;
@@ -13,7 +16,8 @@ use pitr_volume::keys::ROOT_INODE;
 
 use super::changes::{Changes, Object};
 use super::mounted::{Handle, Mounted};
-use super::plan::{Slot, staged_name};
+use super::plan::{Place, Raw, Slot, Stamp, staged_name};
+use super::planner::Staged;
 
 /// The second is that of a mount with `--prefix-internal`.
 const NAMES: [&str; 2] = [".trash", ".jfs.trash"];
@@ -40,15 +44,39 @@ pub(super) fn find(
     trash.select(|items| items.iter().any(|item| trash.entry(*item).is_some()))
 }
 
-/// Moves the files of `items` into `dir`, under their [`staged_name`]s. Returns the items that are there afterwards.
+/// Returns those of `items` that need no copy, and those among them that stay in the trash. The others are moved into `dir`, under
+/// their [`staged_name`]s.
 pub(super) fn take(
     mount: &Mounted,
     dir: &Handle,
     changes: &Changes,
     items: &[usize],
-) -> io::Result<HashSet<usize>> {
-    let trash = Trash::open(mount, changes, items);
-    trash.select(|items| trash.take_file(dir, items).unwrap_or(false))
+) -> io::Result<(HashSet<usize>, Staged)> {
+    let mut trash = Trash::open(mount, changes, items);
+    if trash.hours.is_empty() {
+        return Ok(Default::default());
+    }
+    let places = mount.in_parallel(&trash.files, |items| trash.place(items[0]))?;
+    let (mut waiting, mut others) = (Vec::new(), Vec::new());
+    for (items, place) in trash.files.drain(..).zip(places) {
+        match place {
+            Some(place) => waiting.push((items[0], place)),
+            None => others.push(items),
+        }
+    }
+    // A mount can refuse the rename even to root, for example with `--root-squash`. Only a trial shows that in time to copy instead.
+    let mut taken = HashSet::new();
+    match waiting.pop() {
+        Some((item, _)) if trash.take_file(dir, &[item]).unwrap_or(false) => {
+            taken.insert(item);
+        }
+        _ => others.extend(waiting.drain(..).map(|(item, _)| vec![item])),
+    }
+    trash.files = others;
+    taken.extend(trash.select(|items| trash.take_file(dir, items).unwrap_or(false))?);
+    taken.extend(waiting.iter().map(|(item, _)| *item));
+    let waiting = (waiting.into_iter()).map(|(item, place)| (changes.items[item].key, Ok(place)));
+    Ok((taken, waiting.collect()))
 }
 
 impl<'a> Trash<'a> {
@@ -102,6 +130,17 @@ impl<'a> Trash<'a> {
             seen.is_some_and(|seen| (seen.stamp, seen.changed) == expected)
         })?;
         Some((folder, name))
+    }
+
+    /// The entry of a file with one name. One with more cannot wait, because the first rename advances the change time of all of them.
+    fn place(&self, item: usize) -> Option<(Stamp, Place)> {
+        let key = self.changes.items[item].key;
+        let object = self.changes.object(&self.changes.items[item]);
+        let before = object.before.as_ref().filter(|it| it.names.len() == 1)?;
+        let (folder, name) = self.entry(item)?;
+        let entry = Raw(folder.path.join(&name).as_bytes().to_vec());
+        let place = Place::trashed(key, entry, object.deleted_intact?);
+        Some((before.stamp, place))
     }
 
     /// A name that is not in the trash becomes a link to one that was. An interrupted run may have taken some of them.

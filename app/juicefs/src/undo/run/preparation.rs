@@ -88,9 +88,10 @@ impl Run<'_> {
             let missing: HashSet<_> = unusable.iter().map(|(item, _)| *item).collect();
             items.retain(|item| !missing.contains(item));
             let (shared, target) = (changes.clone(), dir.clone());
-            let taken = self
+            let (taken, waiting) = self
                 .blocking(move |mount| trash::take(mount, &target, &shared, &items))
                 .await?;
+            staged.extend(waiting);
             if copies.omit(&taken) {
                 let to = (&*dir, undo.identity.reader.as_str());
                 let copying = copies.copy(
