@@ -44,8 +44,8 @@ impl Spill {
         options.set_max_file_opening_threads(1);
         let mut without_log = WriteOptions::default();
         without_log.disable_wal(true);
-        let db = DB::open(&options, parent.join("changes"));
-        let db = db.map_err(|error| Failure::of_path(Code::BadTempDir, parent, error))?;
+        let opened = DB::open(&options, parent.join("changes"));
+        let db = opened.map_err(|error| Failure::of_path(Code::BadTempDir, parent, error))?;
         Ok(Spill { db, without_log })
     }
 
