@@ -13,6 +13,7 @@ use rustix::io::Errno;
 
 use super::mounted::{Handle, Mounted};
 use super::plan::{Contents, Extended, Place, Plan, Reset, Stamp, Step, Task, Time, Work};
+use super::taken::Taken;
 
 const SET_ID_BITS: u32 = 0o6000;
 /// Extended attributes of users need these permissions.
@@ -35,6 +36,7 @@ struct Executor<'a> {
     mount: &'a Mounted,
     may_be_done: bool,
     edited: &'a HashSet<u64>,
+    taken: Taken,
     /// Inodes that may be put into a folder that is moved aside, because they came from there.
     returning: HashSet<u64>,
 }
@@ -54,6 +56,7 @@ pub(super) fn execute(
         mount,
         may_be_done,
         edited,
+        taken: Taken::read(mount)?,
         returning: HashSet::new(),
     };
     for task in plan.tasks() {
@@ -173,10 +176,11 @@ impl Executor<'_> {
         let Some((source, name, stamp)) = self.find(step, &step.from)? else {
             return Ok(match step.from {
                 Place::Volume(_) => Outcome::Kept,
-                Place::Own(_) if may_be_done => Outcome::Done,
-                Place::Own(_) => Outcome::Failed("it was removed from the undo folder".to_owned()),
-                // Even after an interruption it does not count as done, because the trash may have been emptied.
-                Place::Trash(_) => Outcome::Failed(NOT_IN_TRASH.to_owned()),
+                Place::Trash(_) if !self.taken.contains(step.stamp.inode) => {
+                    Outcome::Failed(NOT_IN_TRASH.to_owned())
+                }
+                _ if may_be_done => Outcome::Done,
+                _ => Outcome::Failed("it was removed from the undo folder".to_owned()),
             });
         };
         let is_compared = !step.from.is_own() && !stamp.is_folder;
@@ -197,6 +201,9 @@ impl Executor<'_> {
             target.is_own && !step.to.is_own() && !self.returning.contains(&stamp.inode);
         if would_vanish || !self.rename(step, &source, name, &target, new)? {
             return Ok(Outcome::Kept);
+        }
+        if matches!(step.from, Place::Trash(_)) {
+            self.taken.add(stamp.inode);
         }
         // Another client may have written or replaced it just before the rename.
         if is_compared

@@ -11,6 +11,7 @@
 //! | `N.revert`, `N.reverted` | the same for taking it back. The first is only a mark, because the steps follow from the plan |
 //! | `modes` | the real modes of folders that are opened for the run |
 //! | `links.json` | the [change times](super::links) of files whose lost hard links are staged |
+//! | `taken` | the [inodes](super::taken) that a plan has taken from the trash |
 //! | `staged/` | restored files and folders before they get their names, and after a revert |
 //! | `aside/`, `aside-N.M/` | what was displaced, under its path in the volume |
 
@@ -184,21 +185,20 @@ impl Undo {
         Ok(Some(undo))
     }
 
-    /// `number`: it gets this one, or the next that is free.
+    /// `number`: it gets this one, or the next that is free. Returns `None` if the new folder belongs to another user.
     pub fn create(
         mount: &Mounted,
         home: Arc<Handle>,
         mut number: u64,
         target: Target,
-    ) -> io::Result<Self> {
+    ) -> io::Result<Option<Self>> {
         while !home.create_folder(number.to_string().as_bytes())? {
             number += 1;
         }
         let found = mount.subfolder(&home, number.to_string().as_bytes())?;
         let dir = found.ok_or(ErrorKind::NotFound)?;
         if mount.stat_of(&dir)?.stamp.uid != mount.user || !dir.names()?.is_empty() {
-            let what = format!("the new folder {} belongs to another user", dir.path);
-            return Err(io::Error::other(what));
+            return Ok(None);
         }
         // Restored files must not inherit an ACL. Most volumes have none.
         let _ = rustix::fs::removexattr(dir.local(), acl::ATTRIBUTE_NAMES[1]);
@@ -208,13 +208,13 @@ impl Undo {
             reader: recovery_reader(),
         };
         write(mount, &dir, IDENTITY, &identity)?;
-        Ok(Undo {
+        Ok(Some(Undo {
             number,
             home,
             dir,
             identity: Arc::new(identity),
             rounds: Vec::new(),
-        })
+        }))
     }
 
     pub fn target(&self) -> &Target {

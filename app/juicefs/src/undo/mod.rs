@@ -36,6 +36,7 @@ mod schedule;
 mod search;
 mod space;
 mod staging;
+mod taken;
 mod trash;
 
 use std::ffi::OsString;

@@ -271,7 +271,7 @@ impl World {
             Some(position) => undos.remove(position),
             None => {
                 let home = journal::create_home(&mount, &path)?.unwrap();
-                Undo::create(&mount, home, 1, target.clone())?
+                Undo::create(&mount, home, 1, target.clone())?.unwrap()
             }
         };
         mount.attach(&undo.dir)?;
@@ -622,7 +622,7 @@ fn an_undo_that_is_killed_at_any_step_is_resumed_or_reverted() {
 }
 
 /// Kills an undo of files in the trash after each number of steps, and passes what it left to `check`.
-fn kill_undos_from_the_trash(check: impl Fn(&World, &str)) {
+fn kill_undos_from_the_trash(check: impl Fn(&mut World, &str)) {
     for steps in 1.. {
         let mut world = World::with(
             "mkdir d; write d/a; write d/b; write c; write e",
@@ -630,7 +630,7 @@ fn kill_undos_from_the_trash(check: impl Fn(&World, &str)) {
         );
         world.uses_trash = true;
         let is_complete = world.try_undo(steps).is_ok();
-        check(&world, &format!("after {steps} steps"));
+        check(&mut world, &format!("after {steps} steps"));
         if is_complete {
             assert!(steps > 6);
             break;
@@ -655,6 +655,23 @@ fn an_undo_from_the_trash_is_reverted_at_any_step() {
     kill_undos_from_the_trash(|world, when| {
         assert_eq!(world.revert(), [""; 0], "{when}");
         world.assert_is(&world.after, when);
+    });
+}
+
+#[test]
+fn a_resumed_undo_leaves_what_users_did_with_files_from_the_trash() {
+    kill_undos_from_the_trash(|world, when| {
+        let mut expected = listing_of(&world.before);
+        for (number, inode) in world.snapshot() {
+            if world.before.contains_key(&number) && inode.kind != Kind::Folder {
+                let path = inode.version.names[0].path.to_string();
+                world.run(&format!("mv {path} {path}2"));
+                let file = expected.remove(&path).unwrap();
+                expected.insert(format!("{path}2"), file);
+            }
+        }
+        world.undo();
+        assert_eq!(world.listing(), expected, "{when}");
     });
 }
 

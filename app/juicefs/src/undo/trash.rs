@@ -64,7 +64,7 @@ pub(super) fn take(
             None => others.push(items),
         }
     }
-    // A mount can refuse the rename even to root, for example with `--root-squash`. Only a trial shows that in time to copy instead.
+    // A mount can refuse the rename even to root, for example in a user namespace. Only a trial shows that in time to copy instead.
     let mut taken = HashSet::new();
     match waiting.pop() {
         Some((item, _)) if trash.take_file(dir, &[item]).unwrap_or(false) => {

@@ -7,7 +7,7 @@ use pitr_failure::{Code, Failure};
 use super::Run;
 use crate::undo::UNDO_FOLDER;
 use crate::undo::journal::{self, Target, Undo};
-use crate::undo::mounted::Handle;
+use crate::undo::mounted::{Handle, Mounted};
 
 impl Run<'_> {
     pub(super) async fn list(&self) -> Result<Vec<Undo>, Failure> {
@@ -63,10 +63,16 @@ impl Run<'_> {
             self.undos.last().map_or(0, |it| it.number) + 1,
             target.clone(),
         );
-        self.blocking(move |mount| {
+        let create = move |mount: &Mounted| {
             let undo = Undo::create(mount, home, number, target)?;
-            mount.attach(&undo.dir).map(|()| undo)
+            undo.map(|undo| mount.attach(&undo.dir).map(|()| undo))
+                .transpose()
+        };
+        self.blocking(create).await?.ok_or_else(|| {
+            let what = format!("the new folder in {UNDO_FOLDER} belongs to another user");
+            Failure::of_path(Code::CannotWriteFile, &self.dir, what)
+                .effect("no file was changed")
+                .action("use a mount that does not map this user to another one, as `--root-squash` and `--all-squash` do")
         })
-        .await
     }
 }
