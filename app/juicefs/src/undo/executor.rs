@@ -122,7 +122,11 @@ impl Executor<'_> {
 
     /// Fails only if the steps are left half done.
     fn move_all(&self, steps: &[Step]) -> io::Result<Outcome> {
-        let has_arrived = |step: &Step| matches!(self.find(step, &step.to), Ok(Some(_)));
+        let has_arrived = |step: &Step| {
+            // The lookup delays the renames into its folder, and a first run has taken nothing from the trash yet.
+            (self.may_be_done || !matches!(step.from, Place::Trash(_)))
+                && matches!(self.find(step, &step.to), Ok(Some(_)))
+        };
         let first = steps.iter().rposition(has_arrived).map_or(0, |it| it + 1);
         for (position, step) in steps.iter().enumerate().skip(first) {
             let outcome =
