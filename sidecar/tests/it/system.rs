@@ -715,9 +715,23 @@ impl Sidecar {
     /// SIGTERM, then the exit code must be 0.
     #[track_caller]
     pub fn stop(self) {
+        // A test may get here before the program has started, and the signal would then kill it.
+        wait_until("the sidecar handles SIGTERM", || self.is_past_startup());
         self.signal("-TERM");
         let (code, said) = self.wait();
         assert_eq!(code, 0, "{said}");
+    }
+
+    /// Whether it has a handler for SIGTERM, or has ended.
+    fn is_past_startup(&self) -> bool {
+        const SIGTERM_BIT: u64 = 1 << 14;
+        let path = format!("/proc/{}/status", self.child.id());
+        let Ok(status) = std::fs::read_to_string(path) else {
+            return true;
+        };
+        let caught = status.lines().find_map(|line| line.strip_prefix("SigCgt:"));
+        let mask = u64::from_str_radix(caught.unwrap().trim(), 16).unwrap();
+        mask & SIGTERM_BIT != 0 || status.contains("State:\tZ")
     }
 }
 
