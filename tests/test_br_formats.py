@@ -105,7 +105,7 @@ class Tasks(WithCluster):
 
         self.verb("log", "resume", *task)
         self.assertEqual(self.pd_keys().keys(), theirs.keys() - {pause})
-        self.verb("log", "stop", *task)
+        self.verb("log", "stop", "--wait", "0s", *task)
         self.assertEqual(self.pd_keys(), {})
 
     def test_a_new_archive_begins_with_the_objects_that_br_writes(self) -> None:

@@ -354,7 +354,7 @@ class Protection(WithWorkplace):
         stored = b"".join(file.read_bytes() for file in (it.archive / STATES_DIR).rglob("*") if file.is_file())
         self.assertEqual([key for key, value in it.expected[monthly(3)].items() if len(value) > 16 and value[:16] in stored], [])
 
-        self.place.tikv_pitr("log", "stop", "-u", it.cluster.pd, "--task-name", "months")
+        self.place.tikv_pitr("log", "stop", "--wait", "0s", "-u", it.cluster.pd, "--task-name", "months")
         it.run("key", "add", "--master-key", old, "--new-key", new)
         it.run("key", "remove", "-u", it.cluster.pd, "--master-key", new, "--old-key", old)
         self.place.path("old.key").unlink()

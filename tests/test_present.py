@@ -77,7 +77,8 @@ class Present(unittest.TestCase):
             self.assertIn("its task is paused", self.run_command(*command, *self.pd, code=75).stderr)
         self.assertEqual(self.pins(), {})
 
-        self.place.tikv_pitr("log", "stop", "--task-name", "demo", *self.pd)
+        self.place.tikv_pitr("log", "stop", "--task-name", "demo", *self.pd, ends=(75,))
+        self.place.tikv_pitr("log", "stop", "--wait", "0s", "--task-name", "demo", *self.pd)
         self.sidecar.stop()
         self.place.tikv_pitr("log", "flush", *self.pd, ends=(10,))
         for name, flags in ("with-pd", self.pd), ("without-pd", ()):

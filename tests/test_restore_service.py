@@ -203,7 +203,7 @@ class BesideStore(WorkerTest):
         self.assertIn("PITR1511", driver.apply(2, driver.one_row()).error.message)
         self.assertIn("PITR1511", driver.ingest(driver.download(2, "write")[0]).error.message)
         self.assertEqual(stored_records(self.cluster.pd), {"default": {}, "write": {}})
-        self.place.tikv_pitr("log", "stop", "-u", self.cluster.pd, "--task-name", "t")
+        self.place.tikv_pitr("log", "stop", "--wait", "0s", "-u", self.cluster.pd, "--task-name", "t")
         self.assert_ok(driver.apply(2, driver.one_row()))
         end(self.worker.process, signal.SIGTERM)
         self.assertEqual(self.worker.process.returncode, 0)

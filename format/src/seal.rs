@@ -217,6 +217,9 @@ pub struct StoreReading {
     pub is_unchecked: bool,
     /// It stopped or was paused while it had reported more than it had flushed, and another process had raised the checkpoint by that.
     pub has_lost_flush: bool,
+    /// If the store has restarted: the last time at which its previous process was seen to run, or zero if it was never seen. `None`
+    /// if the caller knows that nothing else has written in its name.
+    pub unwatched_since: Option<Ts>,
 }
 
 impl Seals {

@@ -16,7 +16,7 @@ import unittest
 from chaos.deployment import Deployment
 from chaos.faults import FAULTS
 from chaos.run import Run
-from chaos.schedule import MEMBERSHIP
+from chaos.schedule import NEED_TIKV
 from chaos.settings import BUILTIN, MODES, SIDECARS, VARIED, Settings
 from harness.workplace import ROOT, Failure, Workplace, end, say
 from interop.launchers.storages import Minio
@@ -24,7 +24,7 @@ from interop.launchers.storages import Minio
 
 def parse(arguments: list[str], real_tikv: bool) -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="python -m chaos", description=__doc__)
-    faults = [name for name in FAULTS if real_tikv or name not in MEMBERSHIP]
+    faults = [name for name in FAULTS if real_tikv or name not in NEED_TIKV]
     parser.add_argument("--seed", type=int, default=random.randrange(1_000_000), help="decides faults, settings and data (default: random)")
     parser.add_argument("--minutes", type=float, default=10, help="duration of each mode, extended until every fault has occurred (default: 10)")
     parser.add_argument("--mode", choices=MODES, help="who writes the log (default: one after the other)")

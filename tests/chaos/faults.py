@@ -12,6 +12,8 @@ from collections.abc import Callable, Generator
 from chaos import regions
 from chaos.clusters import REPLICAS, TikvSource
 from chaos.deployment import Deployment
+from chaos.settings import BUILTIN
+from harness.starvation import CHANGE_STREAM_THREADS, OWN_LOG_THREADS, starved
 from harness.workplace import end
 
 Injection = Generator[None, None, None]
@@ -60,6 +62,13 @@ def end_store(how: signal.Signals, deployment: Deployment, chance: random.Random
 
 def pause_store(deployment: Deployment, chance: random.Random) -> Injection:
     yield from suspend(deployment.source.process(busy_store(deployment, chance)))
+
+
+def starve_log(deployment: Deployment, chance: random.Random) -> Injection:
+    """Prewrites then wait in a queue while TiKV decides how far its log is complete."""
+    threads = OWN_LOG_THREADS if deployment.settings.mode == BUILTIN else CHANGE_STREAM_THREADS
+    with starved(deployment.source.process(busy_store(deployment, chance)).pid, threads, chance):
+        yield
 
 
 def kill_pd(deployment: Deployment, chance: random.Random) -> Injection:
@@ -154,6 +163,7 @@ FAULTS = {
     "kill-store": Fault(Target.STORE, functools.partial(end_store, signal.SIGKILL)),
     "stop-store": Fault(Target.STORE, functools.partial(end_store, signal.SIGTERM)),
     "pause-store": Fault(Target.STORE, pause_store),
+    "starve-log": Fault(Target.STORE, starve_log),
     "kill-pd": Fault(Target.PD, kill_pd),
     "pause-pd": Fault(Target.PD, pause_pd),
     "kill-serve": Fault(Target.SERVE, functools.partial(end_serves, signal.SIGKILL)),

@@ -7,6 +7,8 @@ from chaos.faults import FAULTS, Target
 
 # They occur together and in this order, so that the cluster has three or four stores.
 MEMBERSHIP = ["add-store", "remove-store"]
+# The playground cannot have these.
+NEED_TIKV = [*MEMBERSHIP, "starve-log"]
 
 
 def rounds(seed: int, names: list[str]) -> Iterator[list[str]]:

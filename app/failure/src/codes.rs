@@ -384,9 +384,9 @@ codes! {
         action: "Lower `log-backup.max-flush-interval`, or raise `gc-interval` on every JuiceFS mount. A sidecar retries automatically; if the log was not started, run the command again."
     }
     ShortRawKeys = 1317 => Conflict {
-        title: "Short RawKV keys would crash TiKV during change capture",
-        cause: "The task's regions contain RawKV keys shorter than 8 bytes. In a region that a change stream or the built-in log backup covers, TiKV removes 8 bytes from the key of each write, and panics if the key is shorter.",
-        effect: "Nothing was changed. With a running log, one write to such a key would crash the TiKV that leads its region.",
+        title: "A RawKV client could crash TiKV during change capture",
+        cause: "The task's regions contain RawKV data, which no log contains. In a region that a change stream or the built-in log backup covers, TiKV removes 8 bytes from the key of each write, and panics if the key is shorter.",
+        effect: "Nothing was changed. With a running log, one write to a short raw key would crash the TiKV that leads its region.",
         action: "Move RawKV data to a separate cluster, or choose ranges whose regions contain none. If these keys are never written again, start the log with `tikv-pitr log start -u PD:2379 --task-name NAME -s URL --allow-raw-keys`."
     }
     NotProtected = 1318 => Lag {
@@ -406,6 +406,12 @@ codes! {
         cause: "The log is paused or stopped, `serve` is not running, a store cannot flush, or an open transaction blocks the checkpoint.",
         effect: "The latest changes cannot be restored yet.",
         action: "Fix the problem that `tikv-pitr status -u PD:2379` shows, or raise `--wait`, and run the command again."
+    }
+    EncryptionNotChosen = 1330 => Conflict {
+        title: "The stores encrypt their data, and the backup would not be encrypted",
+        cause: "A store has a `security.encryption.data-encryption-method`, and no key or server-side encryption was specified for a new archive or snapshot.",
+        effect: "Nothing was changed.",
+        action: "Specify `--master-key URL`, or request server-side encryption in the storage URL. If the storage encrypts by itself, or plaintext is acceptable, add `--log.crypter.method plaintext`, or `--crypter.method plaintext` to `backup txn`."
     }
     NoBackupMeta = 1401 => NotFound {
         title: "The archive has no `backupmeta`",
@@ -585,13 +591,13 @@ codes! {
         title: "A log is running on the target",
         cause: "A log backup task covers keys that would be restored. TiKV's change stream omits data that a restore ingests, so that data would be silently missing from the log.",
         effect: "Nothing was written.",
-        action: "Check `-u`: a cluster with a log is usually in use. Restore into a new, empty cluster. Only if this cluster is empty, stop its log with `tikv-pitr log stop -u PD:2379 --task-name NAME`. After the restore, start a new log in an empty storage: `tikv-pitr serve -u PD:2379 -s URL`."
+        action: "Check `-u`: a cluster with a log is usually in use. Restore into a new, empty cluster. Only if this cluster is empty, stop its log with `tikv-pitr log stop -u PD:2379 --task-name NAME --wait 0s`. After the restore, start a new log in an empty storage: `tikv-pitr serve -u PD:2379 -s URL`."
     }
     RestoredAroundGaps = 1512 => Unverified {
-        title: "Restored, but changes are missing from the archive",
+        title: "Changes are missing from the archive",
         cause: "The archive has gaps, and `--accept-gaps` was specified. Or, since the last snapshot, a range was deleted or files were ingested, neither of which is logged, or a DDL job of TiDB may have bypassed the log. Or the data has keys that begin with `r`, which older sidecars did not log. Or no meta refers to a log file from a time before `serve` supervised the log.",
-        effect: "The target matches the archive. Keys in a gap may have old values or be missing.",
-        action: "List the gaps with `tikv-pitr gaps -s URL`, and compare the affected data with another source before you use the target."
+        effect: "The result matches the archive. Keys in a gap may have old values or be missing.",
+        action: "List the gaps with `tikv-pitr gaps -s URL`, and compare the affected data with another source before you use the result."
     }
     NothingToAbort = 1513 => NotFound {
         title: "No restored volume has this name",
@@ -743,6 +749,18 @@ codes! {
         effect: "The plan was not applied.",
         action: "Free up space, or raise the limit with `juicefs config` or `juicefs quota set`, and run the command again. Root needs no space for files that are still in the trash."
     }
+    RestoredWithoutContents = 1538 => Unverified {
+        title: "Restored, but files may lack their contents",
+        cause: "An archive has only the metadata of a JuiceFS volume. JuiceFS has deleted the contents of some files from the bucket since that point in time, or neither the bucket nor the log shows that they exist.",
+        effect: "The target matches the archive. Reading a file without contents fails with `input/output error`.",
+        action: "If the bucket retains deleted objects, recover them with `tikv-pitr volumes undelete / --volume NAME --at TIME -s URL`. Otherwise take the listed files from another point in time, or from a copy of the bucket."
+    }
+    Unproven = 1539 => Unverified {
+        title: "The point in time is not proven to be exact",
+        cause: "Nothing is known to be wrong, but evidence is missing: `serve` did not seal the log or could not watch a store, or the time is within seconds of a change that bypassed the log. Or a command about the present did not find the last minutes in the archive.",
+        effect: "The result matches the archive, but may differ from the cluster.",
+        action: "Choose a time that `tikv-pitr gaps -s URL` lists as exact, or accept this one with `--accept-doubts`."
+    }
     RestoreAccessDenied = 1540 => Conflict {
         title: "The restore worker may not use this storage or key",
         cause: "A worker reads local files, and uses its own credentials and keys, only for the storages in its configuration.",
@@ -769,7 +787,7 @@ codes! {
     }
     RowsNotVerified = 1553 => Unverified {
         title: "Written, but the rows may be wrong",
-        cause: "`--accept-gaps` or `--log-only` was specified, or the cluster was changed without logging since the snapshot: by a range delete, an ingest or a flashback.",
+        cause: "`--accept-gaps` or `--log-only` was specified, or the cluster was changed without logging since the snapshot: by a range delete, an ingest or a flashback. Or the output format cannot represent a value.",
         effect: "The output matches the archive. Rows may be missing or have old values.",
         action: "Run `tikv-pitr gaps -s URL`, and choose a time before the change or after the next snapshot. Or compare the rows with another source before you use them."
     }
@@ -937,7 +955,7 @@ codes! {
     }
     PromotedWithDoubts = 1809 => Unverified {
         title: "The promoted cluster may have wrong data",
-        cause: "The standby was promoted although it differed from the source, or although a change had bypassed the log.",
+        cause: "The standby was promoted although it differed from the source, a change had bypassed the log, or a part of the log had no proof.",
         effect: "The cluster accepts clients. Deleted keys may have reappeared, or imported keys may be missing.",
         action: "Check the data before clients use it, or restore another point in time into a new cluster with `tikv-pitr restore point`."
     }

@@ -67,7 +67,7 @@ impl NextCommand {
 
     /// Stops a log.
     pub fn log_stop(task: impl fmt::Display) -> Self {
-        command!["log stop", Cluster, "--task-name {task}"]
+        command!["log stop", Cluster, "--task-name {task} --wait 0s"]
     }
 
     /// Replaces an open argument with a value.

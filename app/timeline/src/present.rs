@@ -150,7 +150,8 @@ impl Present {
             if covers(&archive, at)
                 && let Some(own) = self.source_checkpoint().await.filter(|own| *own >= at)
             {
-                return Ok(end_of(&archive).min(own));
+                let sealed = sealing_until(&archive).unwrap_or(Ts::MAX);
+                return Ok(end_of(&archive).min(own).min(sealed));
             }
             let reason = match self.source {
                 Some(_) => why_unwritten(&archive),
@@ -225,7 +226,14 @@ fn local_present() -> Ts {
 }
 
 fn covers(archive: &Archive, at: Ts) -> bool {
-    archive.info.log_max >= Some(at)
+    archive.info.log_max >= Some(at) && sealing_until(archive).is_none_or(|sealed| sealed >= at)
+}
+
+/// Returns the newest seal while `serve` seals the log. Another advancer may publish a later checkpoint, which can lack a commit.
+fn sealing_until(archive: &Archive) -> Option<Ts> {
+    let seals = &archive.catalog().seals;
+    let is_by_stores = archive.claim().is_some_and(|claim| claim.by_stores);
+    (is_by_stores && !seals.is_empty() && why_unwritten(archive).is_none()).then_some(seals.until)
 }
 
 fn end_of(archive: &Archive) -> Ts {

@@ -3,11 +3,12 @@
 //! A flush writes its log files, then its meta, then counts the files, and then reports its progress. So metas that are listed after the
 //! counters were read must name every counted file, and the progress that was reported before needs no others.
 //!
-//! `tally` compares, `recount` delays a seal that newer counters would improve, and `parts` keeps the catalog small.
+//! `tally` compares, `unexplained` finds the files of a clone, `recount` delays a seal that newer counters would improve, and `parts` keeps the catalog small.
 
 pub(crate) mod parts;
 mod recount;
 mod tally;
+mod unexplained;
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 

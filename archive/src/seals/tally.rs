@@ -8,6 +8,7 @@ use pitr_format::seal::{
 };
 
 use super::recount::{Flushed, Recounts, has_restarted};
+use super::unexplained;
 
 /// Uncounted files of a store that are remembered at most.
 const MAX_PENDING: usize = 1_000;
@@ -25,6 +26,8 @@ enum Finding {
     Counted,
     /// Why the metas of this round cannot be checked.
     Uncounted(&'static str),
+    /// Metas with changes after this time may be those of a clone.
+    Unexplained(Ts),
     /// Files and bytes that no meta names.
     Missing(u64, u64),
 }
@@ -95,14 +98,8 @@ pub(super) fn compare(
                 to,
             });
         };
-        let (finding, is_premature) = compare_store(
-            &mut tally,
-            reading,
-            &new,
-            round,
-            recounts,
-            from == round.begin,
-        );
+        let (finding, is_premature) =
+            compare_store(&mut tally, reading, &new, round, recounts, from);
         needs_recount |= is_premature;
         match finding {
             Finding::Counted => {}
@@ -111,6 +108,12 @@ pub(super) fn compare(
                     seals.uncounted.retain(|time| time.from < doubtful_from);
                 }
                 seals.add_uncounted(doubtful_from, round.now, format!("store {store} {why}"));
+            }
+            Finding::Unexplained(since) => {
+                let reason = format!(
+                    "no counter of store {store} explains a meta in its name, which a clone of the cluster may have written"
+                );
+                seals.add_uncounted(since.max(seals.from).min(from), round.now, reason);
             }
             Finding::Missing(..) if is_truncated => {
                 let reason = "the log was truncated before it was sealed".to_owned();
@@ -203,8 +206,9 @@ fn compare_store(
     new: &[PendingFile],
     round: &Round,
     recounts: &Recounts,
-    is_first_round: bool,
+    sealed_until: Ts,
 ) -> (Finding, bool) {
+    let is_first_round = sealed_until == round.begin;
     let is_newly_listed =
         |file: &PendingFile| new.contains(file) && !recounts.has_listed(reading.store, file);
     let had_pending = !tally.pending.is_empty();
@@ -229,6 +233,18 @@ fn compare_store(
     let may_have_surplus = same_process.is_none_or(|before| before.errors != now.errors);
     let all: Vec<_> = tally.pending.iter().map(|file| file.bytes).collect();
     let last = tally.pending.last().copied();
+    let last_seen = reading
+        .unwatched_since
+        .filter(|_| before.is_some() && same_process.is_none())
+        .map(|seen| seen.max(sealed_until));
+    let is_between_processes = |file: &PendingFile| {
+        last_seen.is_some_and(|seen| unexplained::is_between_processes(file, seen, now))
+    };
+    let mut unexplained_since = tally
+        .pending
+        .iter()
+        .any(is_between_processes)
+        .then_some(sealed_until);
     // A doubtful file of the right size must not stand in for a lost one. The flush that it belongs to would be the next to be counted.
     tally.pending.retain(|file| !file.is_doubtful || files == 0);
     let sizes: Vec<_> = tally.pending.iter().map(|file| file.bytes).collect();
@@ -236,9 +252,15 @@ fn compare_store(
         // Earlier ones will never be counted: their flush failed after the upload, or an earlier process wrote them.
         let skipped = &tally.pending[..end - files as usize];
         let mut needs_recount = skipped.iter().any(is_newly_listed);
+        if reading.unwatched_since.is_some() && !may_have_surplus && !is_first_round {
+            let oldest =
+                unexplained::oldest_uncounted(skipped, &tally.pending[end..], now, round.now);
+            // A flush has the changes since the previous one.
+            unexplained_since = oldest.map(|flush_ts| flush_ts.earlier(UPLOAD_MS));
+        }
         tally.pending.drain(..end);
         expire(&mut tally.pending, round.now);
-        if may_have_surplus || is_first_round {
+        if may_have_surplus || is_first_round || unexplained_since.is_some() {
             // The last attempt has then listed every meta from before the error or restart.
             let is_stable = recounts.is_stable(reading.store, now);
             for file in tally
@@ -250,7 +272,8 @@ fn compare_store(
                 file.is_doubtful = true;
             }
         }
-        return (Finding::Counted, needs_recount);
+        let finding = unexplained_since.map_or(Finding::Counted, Finding::Unexplained);
+        return (finding, needs_recount);
     }
     // Only the last flush may still be counted.
     tally
@@ -340,6 +363,7 @@ mod tests {
                     store: 1,
                     counters: Some(self.counters),
                     baseline: Some(Counters::default()),
+                    unwatched_since: Some(Ts::ZERO),
                     ..StoreReading::default()
                 }],
             };
@@ -391,6 +415,55 @@ mod tests {
 
     fn at(second: u64) -> Ts {
         Ts::compose(second * 1000, 0)
+    }
+
+    #[test]
+    fn a_meta_from_the_time_when_a_store_was_down_is_unproven() {
+        // The flush is at second 100. A process that was seen at 95 may have written it; one that was last seen at 50 has not.
+        for (last_seen, is_proven) in [(0, false), (50, false), (95, true)] {
+            for counted in [&[][..], &[7]] {
+                let mut log = Log::new();
+                log.flush(&[5], &[5]);
+                log.second = 100;
+                log.restart();
+                log.counters.started = 101;
+                log.round(counted, &[&[10], counted].concat(), |round| {
+                    round.stores[0].unwatched_since = Some(at(last_seen));
+                });
+                assert_eq!(log.is_proven(), is_proven, "{last_seen}, {counted:?}");
+                assert!(log.seals.proves(at(1), at(2)));
+            }
+        }
+    }
+
+    #[test]
+    fn the_last_flush_before_a_crash_of_everything_is_proven() {
+        let mut log = Log::new();
+        log.flush(&[5], &[5]);
+        log.restart();
+        log.counters.started = 3;
+        log.flush(&[], &[10]);
+        assert!(log.is_proven());
+    }
+
+    #[test]
+    fn a_meta_that_a_running_store_never_counts_is_unproven() {
+        let mut busy = Log::new();
+        busy.flush(&[5], &[5]);
+        busy.flush(&[7], &[10, 7]);
+        assert!(!busy.is_proven());
+
+        let mut idle = Log::new();
+        idle.flush(&[5], &[5]);
+        idle.flush(&[], &[10]);
+        assert!(idle.is_proven(), "it may be counted soon");
+        idle.second += 61;
+        idle.flush(&[], &[]);
+        assert!(!idle.is_proven());
+
+        let reported_until = at(idle.second);
+        idle.flush(&[], &[]);
+        assert!(idle.seals.proves(reported_until, at(idle.second)));
     }
 
     #[test]

@@ -3,7 +3,7 @@
 //! An advancer asks TiKV itself what is durable. Where sidecars write the log it finds no such service, so
 //! nothing would move while it leads. Our coordinator therefore does not wait for this election: the
 //! checkpoint only ever rises, and two may raise it. Every candidate of ours stands here all the same, so
-//! that an advancer that starts later stays idle; one that came first is named in the status, or displaced.
+//! that an advancer that starts later stays idle; one that came first is displaced once there is a task.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -55,7 +55,8 @@ async fn queue_of(etcd: &EtcdClient) -> Result<(Vec<KeyValue>, bool), EtcdError>
     Ok((candidates, own.is_some()))
 }
 
-/// Takes the lead from a foreign advancer, which sees no progress of sidecars and would hold GC at the start of the task.
+/// Takes the lead from a foreign advancer. It sees no progress of sidecars, and would hold GC at the start of the task. Of TiKV's own
+/// log it publishes [unconfirmed](crate::spans::SpanMap::confirmed) reports, so a store that scans from there can skip a commit.
 ///
 /// TiDB hands over its elections in the same way: a leader whose key is deleted retires, and queues again.
 pub(crate) async fn displace(shared: Arc<Leadership>) {

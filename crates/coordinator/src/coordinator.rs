@@ -224,9 +224,7 @@ impl Coordinator {
         let mut work = JoinSet::new();
         work.spawn(look_up(shared.clone(), found));
         work.spawn(keep_safe_point(shared.clone()));
-        if self.options.sealers.is_none() {
-            work.spawn(advancers::displace(shared.clone()));
-        }
+        work.spawn(advancers::displace(shared.clone()));
         if let Some(driver) = &self.options.gc_driver {
             work.spawn(gc_driver::drive(shared.clone(), driver.clone()));
         }

@@ -2,6 +2,9 @@
 //!
 //! TiKV reports success for a requested flush whose upload has failed, and pauses the task at its 31st failure in a row. So a TiKV is
 //! asked again only after its counters show a successful flush, apart from a few retries. Its own interval remains as the fallback.
+//!
+//! A report of TiKV counts only after [a later flush](crate::spans::SpanMap::confirmed), so each reported flush is followed by a second
+//! one, whether or not it was part of a round. TiKV reports only successful flushes, so this adds at most one failure to an outage.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -30,6 +33,9 @@ pub const FLUSHED_TASK: &str = "pitr-task-bin";
 /// The store ID under which the coordinator writes the checkpoint of TiKV's own log. No store has it.
 pub const COORDINATOR_ID: u64 = 0;
 
+/// The flushes of a TiKV in one round: the second confirms the first.
+pub const TIKV_FLUSHES_PER_ROUND: u64 = 2;
+
 /// How long a store may take for a requested flush.
 pub(crate) const FLUSH_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a rise waits for a slow store, which may lead no region.
@@ -38,6 +44,8 @@ const ROUND_TIMEOUT: Duration = Duration::from_secs(4);
 const REPORT_DELAY: Duration = Duration::from_millis(300);
 /// The pauses before a TiKV without a successful flush is asked again. By default, its own retries begin after 144 s.
 const RETRY_SECONDS: [u64; 3] = [10, 25, 60];
+/// A report within this time after a confirming flush is taken to be its result. Otherwise flushes would cause each other for ever.
+const CONFIRMATION_PAUSE: Duration = Duration::from_secs(5);
 const PACE_LOOKUP_INTERVAL: Duration = Duration::from_secs(5);
 
 /// How often the stores are asked to flush a task.
@@ -128,6 +136,15 @@ pub(crate) enum Event {
     ReportsCollected { was_requested: bool },
 }
 
+/// The state of the second flush of a store.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Confirmation {
+    /// It follows the reply to the first request. TiKV would answer two concurrent requests with one flush.
+    Queued,
+    Running,
+    Ended(Instant),
+}
+
 /// The rounds of one task.
 pub(crate) struct Pacer {
     shared: Arc<Leadership>,
@@ -136,7 +153,10 @@ pub(crate) struct Pacer {
     last_round: Option<Instant>,
     /// The checkpoint waits for more reports until then.
     collects_until: Option<Instant>,
+    /// Confirmations do not prolong that wait beyond this time.
+    collection_deadline: Option<Instant>,
     is_in_round: bool,
+    confirmations: BTreeMap<u64, Confirmation>,
     /// `None` while a request to the store is running.
     stores: BTreeMap<u64, Option<PacedStore>>,
     requests: JoinSet<PacedStore>,
@@ -156,7 +176,9 @@ impl Pacer {
             pace,
             last_round: None,
             collects_until: None,
+            collection_deadline: None,
             is_in_round: false,
+            confirmations: BTreeMap::new(),
             stores: BTreeMap::new(),
             requests: JoinSet::new(),
             awaited: BTreeSet::new(),
@@ -186,6 +208,7 @@ impl Pacer {
             return Event::RoundDue;
         }
         self.awaited.clear();
+        self.collection_deadline = None;
         Event::ReportsCollected {
             was_requested: std::mem::take(&mut self.is_in_round),
         }
@@ -193,10 +216,51 @@ impl Pacer {
 
     fn add_reply(&mut self, store: PacedStore) {
         let id = store.endpoint.store_id;
+        match self.confirmations.get_mut(&id) {
+            Some(Confirmation::Queued) => return self.start_confirmation(store),
+            Some(state @ Confirmation::Running) => *state = Confirmation::Ended(Instant::now()),
+            _ => {}
+        }
+
         self.stores.insert(id, Some(store));
         if self.awaited.remove(&id) && self.awaited.is_empty() {
             self.collects_until = Some(Instant::now() + REPORT_DELAY);
         }
+    }
+
+    /// A TiKV has reported a flush. Requests a second one, unless this report is the result of such a request.
+    pub fn confirm(&mut self, id: u64) {
+        self.confirmations.retain(|_, state| match state {
+            Confirmation::Ended(at) => at.elapsed() < CONFIRMATION_PAUSE,
+            Confirmation::Queued | Confirmation::Running => true,
+        });
+        if self.confirmations.contains_key(&id) {
+            return;
+        }
+        let endpoints = self.shared.endpoints.borrow().clone();
+        let Some(endpoint) = endpoints.iter().find(|endpoint| endpoint.store_id == id) else {
+            return;
+        };
+
+        match self.stores.insert(id, None) {
+            Some(None) => {
+                self.confirmations.insert(id, Confirmation::Queued);
+            }
+            Some(Some(store)) if store.endpoint == *endpoint => self.start_confirmation(store),
+            _ => self.start_confirmation(PacedStore::new(endpoint.clone())),
+        }
+        self.awaited.insert(id);
+        let deadline = self
+            .collection_deadline
+            .get_or_insert_with(|| Instant::now() + ROUND_TIMEOUT);
+        self.collects_until = Some(*deadline);
+    }
+
+    fn start_confirmation(&mut self, store: PacedStore) {
+        self.confirmations
+            .insert(store.endpoint.store_id, Confirmation::Running);
+        self.requests
+            .spawn(store.confirm(self.shared.clone(), self.task.clone()));
     }
 
     /// Asks every store that is not busy with an earlier request. There is a witness if TiKV writes the log.
@@ -215,6 +279,7 @@ impl Pacer {
                 Some(Some(store)) if store.endpoint == *endpoint => store,
                 _ => PacedStore::new(endpoint.clone()),
             };
+            self.confirmations.remove(&id);
             let reading = witness.and_then(|witness| witness.last_reading_of(id));
             self.requests
                 .spawn(store.flush(self.shared.clone(), self.task.clone(), reading));
@@ -223,6 +288,7 @@ impl Pacer {
 
         self.is_in_round = !self.awaited.is_empty();
         self.collects_until = self.is_in_round.then(|| Instant::now() + ROUND_TIMEOUT);
+        self.collection_deadline = self.collects_until;
     }
 
     /// A store has reported a flush. If a command has requested it, the reports of the others follow at once.
@@ -299,6 +365,15 @@ impl PacedStore {
                 reason,
                 "a requested flush failed"
             ),
+        }
+        self
+    }
+
+    /// The next flush of the store confirms its report too, so a failure only costs time.
+    async fn confirm(mut self, shared: Arc<Leadership>, task: String) -> Self {
+        if let Err(reason) = self.request(&shared, &task).await {
+            let store = self.endpoint.store_id;
+            tracing::debug!(task, store, reason, "a confirming flush failed");
         }
         self
     }

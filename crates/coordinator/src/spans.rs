@@ -4,6 +4,9 @@
 //! store, over splits, merges and moves of leaders. The checkpoint of the task is the minimum over
 //! its ranges: one part that nobody spoke for holds all of it. Used by [`crate::task_coordinator`], and by the
 //! simulation.
+//!
+//! A report of TiKV's own log is the exception, because it may pass a commit that only a later flush stores. So the map also retains
+//! the report that the newest one has exceeded: see [`SpanMap::confirmed`].
 
 use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Included, Unbounded};
@@ -18,9 +21,9 @@ use pitr_observer::TaskRanges;
 pub struct SpanMap {
     /// The value from each key up to the next one. The first key is empty. Keys outside the task are at [`Ts::MAX`], so that they
     /// never lag.
-    steps: BTreeMap<Box<[u8]>, Ts>,
+    steps: BTreeMap<Box<[u8]>, Step>,
     counts: StepCounts,
-    /// What was reported for all keys at once. It overrides lower steps.
+    /// The checkpoint that PD holds. It overrides lower reports, but confirms none, because another advancer may have raised it.
     floor: Ts,
     ranges: TaskRanges,
 }
@@ -29,12 +32,12 @@ impl SpanMap {
     /// Begins at the checkpoint that PD holds, which is a truth for every range; at nothing for a
     /// task that has none yet, as a stock advancer does.
     pub fn new(ranges: TaskRanges, stored: Option<Ts>) -> Self {
-        let mut steps: BTreeMap<Box<[u8]>, Ts> = BTreeMap::new();
-        steps.insert(Box::default(), Ts::MAX);
+        let mut steps: BTreeMap<Box<[u8]>, Step> = BTreeMap::new();
+        steps.insert(Box::default(), Step::OUTSIDE);
         for range in ranges.as_slice() {
-            steps.insert(Box::from(&range.start[..]), Ts::ZERO);
+            steps.insert(Box::from(&range.start[..]), Step::UNREPORTED);
             if !range.end.is_empty() {
-                steps.insert(Box::from(&range.end[..]), Ts::MAX);
+                steps.insert(Box::from(&range.end[..]), Step::OUTSIDE);
             }
         }
 
@@ -50,18 +53,21 @@ impl SpanMap {
 
     /// Somebody told that everything of `range` up to `ts` is durable.
     pub fn told(&mut self, range: &EncodedRange, ts: Ts) {
-        if ts <= self.global() || range.is_empty() {
+        if ts <= self.counts.confirmed.lowest() || range.is_empty() {
             return;
         }
 
         let (start, end) = (&range.start[..], &range.end[..]);
-        if start.is_empty() && end.is_empty() {
-            self.floor = ts;
-        } else if !self.raise_single_step(start, end, ts) {
+        if !self.raise_single_step(start, end, ts) {
             self.split_if_below(start, ts);
             self.split_if_below(end, ts);
             self.raise_steps(start, end, ts);
         }
+    }
+
+    /// PD holds this checkpoint.
+    pub fn raise_floor(&mut self, checkpoint: Ts) {
+        self.floor = self.floor.max(checkpoint);
     }
 
     /// Returns false unless exactly one step has these bounds.
@@ -87,7 +93,7 @@ impl SpanMap {
             return;
         };
 
-        if start[..] != *key && value < ts {
+        if start[..] != *key && value.with_report(ts) != value {
             self.steps.insert(Box::from(key), value);
             self.counts.add(value);
         }
@@ -123,9 +129,23 @@ impl SpanMap {
     /// The checkpoint of the whole task; zero while some part was never told, and for a task
     /// without ranges.
     pub fn global(&self) -> Ts {
-        let has_ranges = !self.ranges.as_slice().is_empty();
-        let lowest = self.counts.0.first_key_value().filter(|_| has_ranges);
-        lowest.map_or(Ts::ZERO, |(value, _)| self.floor.max(*value))
+        if self.ranges.as_slice().is_empty() {
+            return Ts::ZERO;
+        }
+        self.floor.max(self.counts.reported.lowest())
+    }
+
+    /// The highest time that every key has reported and then strictly exceeded; zero if there is none.
+    ///
+    /// A flush of TiKV resolves its regions without waiting for the prewrites in its queue, so its report may pass the commit of a lock
+    /// that it has not seen (tikv/tikv issue 16832). The next flush knows that lock, and repeats the report until the commit is logged.
+    /// Therefore only a higher report for the same key proves the earlier one. A rise of [`SpanMap::global`] does not, because
+    /// another region may have caused it.
+    pub fn confirmed(&self) -> Ts {
+        if self.ranges.as_slice().is_empty() {
+            return Ts::ZERO;
+        }
+        self.counts.confirmed.lowest()
     }
 
     /// The first part that has got no further than the checkpoint. This may take a pass over all steps.
@@ -148,8 +168,8 @@ impl SpanMap {
     fn parts(&self, matches: impl Fn(Ts) -> bool) -> impl Iterator<Item = EncodedRange> {
         let mut steps = self.steps.iter();
         std::iter::from_fn(move || {
-            let (start, _) = steps.find(|(_, value)| matches(**value))?;
-            let after = steps.find(|(_, value)| !matches(**value));
+            let (start, _) = steps.find(|(_, value)| matches(value.reported))?;
+            let after = steps.find(|(_, value)| !matches(value.reported));
             let end = after.map_or_else(Bytes::new, |(key, _)| Bytes::copy_from_slice(key));
             Some(EncodedRange::new(Bytes::copy_from_slice(start), end))
         })
@@ -161,11 +181,69 @@ impl SpanMap {
     }
 }
 
-/// How many steps have each value, so that the minimum needs no pass over them.
+/// What is known of the keys between two bounds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Step {
+    /// The highest report.
+    reported: Ts,
+    /// The highest report below that.
+    confirmed: Ts,
+}
+
+impl Step {
+    const UNREPORTED: Step = Step {
+        reported: Ts::ZERO,
+        confirmed: Ts::ZERO,
+    };
+    const OUTSIDE: Step = Step {
+        reported: Ts::MAX,
+        confirmed: Ts::MAX,
+    };
+
+    /// The order does not matter: a lower report that comes later is an outdated answer, or that of a leader which has scanned since.
+    fn with_report(self, ts: Ts) -> Step {
+        if ts == self.reported {
+            return self;
+        }
+        Step {
+            reported: self.reported.max(ts),
+            confirmed: self.confirmed.max(self.reported.min(ts)),
+        }
+    }
+}
+
+/// How many steps have each value, so that the minima need no pass over them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct StepCounts(BTreeMap<Ts, usize>);
+struct StepCounts {
+    reported: TimeCounts,
+    confirmed: TimeCounts,
+}
 
 impl StepCounts {
+    fn add(&mut self, step: Step) {
+        self.reported.add(step.reported);
+        self.confirmed.add(step.confirmed);
+    }
+
+    fn remove(&mut self, step: Step) {
+        self.reported.remove(step.reported);
+        self.confirmed.remove(step.confirmed);
+    }
+
+    fn raise(&mut self, step: &mut Step, ts: Ts) {
+        let raised = step.with_report(ts);
+        if raised != *step {
+            self.remove(*step);
+            self.add(raised);
+            *step = raised;
+        }
+    }
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+struct TimeCounts(BTreeMap<Ts, usize>);
+
+impl TimeCounts {
     fn add(&mut self, value: Ts) {
         *self.0.entry(value).or_default() += 1;
     }
@@ -179,12 +257,8 @@ impl StepCounts {
         }
     }
 
-    fn raise(&mut self, value: &mut Ts, ts: Ts) {
-        if *value < ts {
-            self.remove(*value);
-            self.add(ts);
-            *value = ts;
-        }
+    fn lowest(&self) -> Ts {
+        self.0.first_key_value().map_or(Ts::ZERO, |(time, _)| *time)
     }
 }
 
@@ -273,7 +347,7 @@ mod tests {
 
             let ts = Ts::new(u64::from(2 + region % 100));
             spans.told(&EncodedRange::new(key(region), key(region + 1)), ts);
-            spans.told(&EncodedRange::ALL, spans.global());
+            spans.raise_floor(spans.global());
         }
         assert_eq!(spans.global(), Ts::new(2));
     }
@@ -289,6 +363,36 @@ mod tests {
 
         spans.told(&range(1, 3), Ts::new(30));
         assert_eq!(spans.steps(), 3);
+    }
+
+    #[test]
+    fn a_report_is_confirmed_only_by_a_higher_one_for_the_same_keys() {
+        let mut spans = spans([EncodedRange::ALL], Some(5));
+        spans.told(&range(0, 4), Ts::new(10));
+        spans.told(&range(4, 0), Ts::new(20));
+        assert_eq!(spans.confirmed(), Ts::ZERO);
+
+        // The second region has found a lock that its first report missed.
+        spans.told(&range(0, 4), Ts::new(30));
+        spans.told(&range(4, 0), Ts::new(20));
+        assert_eq!(spans.global(), Ts::new(20));
+        assert_eq!(spans.confirmed(), Ts::ZERO);
+
+        spans.told(&range(4, 6), Ts::new(40));
+        assert_eq!(spans.confirmed(), Ts::ZERO, "the other half of a split");
+        spans.told(&range(6, 0), Ts::new(40));
+        assert_eq!(spans.confirmed(), Ts::new(10));
+    }
+
+    #[test]
+    fn the_checkpoint_of_another_advancer_neither_confirms_nor_hides_a_report() {
+        let mut spans = spans([EncodedRange::ALL], None);
+        spans.told(&EncodedRange::ALL, Ts::new(10));
+        spans.raise_floor(Ts::new(20));
+        assert_eq!(spans.confirmed(), Ts::ZERO);
+
+        spans.told(&EncodedRange::ALL, Ts::new(20));
+        assert_eq!(spans.confirmed(), Ts::new(10));
     }
 
     /// Determines the value of every key, whatever the steps are.
@@ -339,6 +443,21 @@ mod tests {
             let inside = |key: usize| key >= usize::from(task.0) && (task.1 == 0 || key < usize::from(task.1));
             let expect = (0..13).filter(|key| inside(*key)).map(|key| keys[key]).min();
             prop_assert_eq!(spans.global().get(), expect.unwrap_or(0));
+        }
+
+        #[test]
+        fn the_confirmed_time_is_the_minimum_of_the_second_highest_report_of_each_key(reports in reports()) {
+            let mut spans = spans([EncodedRange::ALL], None);
+            for (start, end, ts) in &reports {
+                spans.told(&range(*start, *end), Ts::new(*ts));
+            }
+
+            let highest = naive(&reports);
+            let second_highest = |key: usize| {
+                let history = reports.iter().map(|report| naive(&[*report])[key]);
+                history.filter(|ts| *ts < highest[key]).max().unwrap_or(0)
+            };
+            prop_assert_eq!(Some(spans.confirmed().get()), (0..13).map(second_highest).min());
         }
 
         #[test]

@@ -60,6 +60,9 @@ pub struct TaskCheckpoint {
     spans: SpanMap,
     /// The checkpoint that PD holds.
     stored: Option<Ts>,
+    /// Set if reports [need a confirmation](SpanMap::confirmed): the last time that this coordinator has approved. Another advancer
+    /// may have raised `stored` beyond it.
+    approved: Option<Ts>,
     /// PD's time when it was last read.
     now: Ts,
     lag_stage: LagStage,
@@ -97,6 +100,7 @@ impl TaskCheckpoint {
             end_ts,
             spans: SpanMap::new(ranges, stored),
             stored,
+            approved: None,
             now,
             lag_stage: LagStage::Fine,
             grace,
@@ -108,6 +112,11 @@ impl TaskCheckpoint {
             flushes_requested_at: None,
             history_lost: false,
         }
+    }
+
+    /// TiKV writes the log, so only [confirmed](SpanMap::confirmed) reports count.
+    pub fn require_confirmation(&mut self) {
+        self.approved = Some(self.current());
     }
 
     /// A store reported that every change in `range` up to `ts` is durable.
@@ -138,20 +147,33 @@ impl TaskCheckpoint {
             return NextCheckpoint::Unchanged;
         }
         let reported = self.spans.global().min(self.end_ts);
-        if reported <= self.current() {
+        let candidate = match self.approved {
+            Some(_) => self.spans.confirmed().min(self.end_ts),
+            None => reported,
+        };
+        if candidate <= self.approved() {
             NextCheckpoint::Unchanged
         } else if reported > self.now {
             NextCheckpoint::AheadOfClock(reported)
         } else {
-            NextCheckpoint::Raise(reported)
+            NextCheckpoint::Raise(candidate)
         }
+    }
+
+    fn approved(&self) -> Ts {
+        self.approved.unwrap_or(self.current())
+    }
+
+    /// This coordinator has raised the checkpoint to at least `checkpoint`.
+    pub fn set_approved(&mut self, checkpoint: Ts) {
+        self.approved = self.approved.map(|approved| approved.max(checkpoint));
     }
 
     /// PD holds this checkpoint now.
     pub fn set_stored(&mut self, checkpoint: Ts) {
         self.history_lost &= checkpoint <= self.current();
         self.stored = Some(checkpoint);
-        self.spans.told(&EncodedRange::ALL, checkpoint);
+        self.spans.raise_floor(checkpoint);
     }
 
     /// Whether the rise to `next` may wait for the next tick. In a large cluster, each of the staggered flushes raises the checkpoint,
@@ -173,7 +195,7 @@ impl TaskCheckpoint {
 
     /// Returns whether the task has reached its end. Then it needs nothing more, and cannot lag.
     pub fn is_finished(&self) -> bool {
-        self.current() >= self.end_ts
+        self.approved() >= self.end_ts
     }
 
     /// The checkpoint that PD holds.
@@ -221,7 +243,7 @@ impl TaskCheckpoint {
     pub fn gc_need(&self, elapsed: Duration, is_paused: bool) -> Need {
         let is_over_limit = self.policy.lag_stage(lag(self.now, self.current())) == LagStage::Pause;
         let catches_up = !is_paused && self.grace.lasts(&self.policy, elapsed);
-        if self.is_finished() || self.history_lost || (is_over_limit && !catches_up) {
+        if self.current() >= self.end_ts || self.history_lost || (is_over_limit && !catches_up) {
             Need::LetGo
         } else {
             Need::From(self.current())

@@ -6,6 +6,7 @@
 //!
 //! - above PD's clock, which nothing durable can have passed;
 //! - by what a stock TiKV reports of an earlier task ([`crate::own_log`]);
+//! - by a report of a stock TiKV that no later flush has [confirmed](crate::spans::SpanMap::confirmed);
 //! - by what a stock TiKV may not have flushed ([`crate::flush_guard`]);
 //! - by what a stock TiKV reports after it has missed a pause or a stop ([`crate::task_loads`]);
 //! - beyond a pipelined transaction that a stock TiKV has logged only in part;
@@ -169,7 +170,7 @@ impl TaskCoordinator {
         };
         let stored = shared.tasks.global_checkpoint(&task.name).await?;
         let now = shared.pd.tso().await?;
-        let checkpoint = TaskCheckpoint::new(
+        let mut checkpoint = TaskCheckpoint::new(
             shared.options.policy.clone(),
             TaskRanges::new(task.encoded_ranges()),
             (Ts::new(task.info.start_ts), task.end_ts()),
@@ -178,6 +179,7 @@ impl TaskCoordinator {
         );
         let witness = match &shared.options.sealers {
             Some(sealers) => {
+                checkpoint.require_confirmation();
                 let (begin, seal) = (checkpoint.current(), sealers(task));
                 Some(Witness::begin(shared.clone(), task.clone(), registered, begin, seal).await)
             }
@@ -312,8 +314,7 @@ impl TaskCoordinator {
     async fn pace(&mut self, event: Event) {
         match event {
             Event::RoundDue => {
-                let is_running = !*self.paused.borrow() && !self.checkpoint.is_finished();
-                if is_running && self.hold.borrow().is_empty() {
+                if self.may_request_flushes() {
                     self.pacer.start_round(self.witness.as_ref());
                 } else {
                     self.pacer.restart();
@@ -332,6 +333,10 @@ impl TaskCoordinator {
         }
     }
 
+    fn may_request_flushes(&self) -> bool {
+        !*self.paused.borrow() && !self.checkpoint.is_finished() && self.hold.borrow().is_empty()
+    }
+
     /// Takes a limited number of messages, so that busy stores cannot delay the checkpoint and the ticks for ever.
     async fn take_queued(&mut self, first: Heard) {
         self.take(first);
@@ -348,7 +353,10 @@ impl TaskCoordinator {
         match heard {
             Heard::Flushed(store, told) => {
                 if let Some(witness) = self.witness.as_mut().filter(|_| !told.is_empty()) {
-                    witness.add_report(store);
+                    witness.add_streamed_report(store);
+                    if self.may_request_flushes() {
+                        self.pacer.confirm(store);
+                    }
                 }
                 for (range, ts) in told {
                     self.checkpoint.report(&range, ts);
@@ -358,6 +366,9 @@ impl TaskCoordinator {
             Heard::Health { store_id, health } => {
                 if let StoreHealth::Failing { reason } = &health {
                     tracing::debug!(task = self.task.name, store_id, reason, "no flush events");
+                    if let Some(witness) = &mut self.witness {
+                        witness.lose_contact(store_id);
+                    }
                 }
                 let unsupported = health == StoreHealth::Unsupported;
                 if let Some(store) = self.page.stores.get_mut(&store_id) {
@@ -473,10 +484,10 @@ impl TaskCoordinator {
         {
             return Ok(());
         }
-        let next = self.witnessed(next, reported).await?;
-
+        // Before the seal, which makes a time exact at once if another advancer has published it.
         let recovery = &self.shared.options.recovery;
         recovery.record_losses_until(&self.task, next).await;
+        let next = self.witnessed(next, reported).await?;
 
         let raised = match self.permit().await {
             Ok(permit) => permit.raise_global(&self.shared.tasks, next).await,
@@ -486,6 +497,7 @@ impl TaskCoordinator {
             Ok(stored) => {
                 self.has_risen_since_tick = true;
                 self.checkpoint.set_stored(stored);
+                self.checkpoint.set_approved(next);
                 self.publish_gc_need();
                 if self.checkpoint.lag_of(next) < RECENT_CHECKPOINT {
                     self.raised.send_replace(next);
@@ -941,6 +953,7 @@ impl TaskCoordinator {
              snapshot follows"
         );
         self.checkpoint.set_stored(stored);
+        self.checkpoint.set_approved(from);
         self.publish_gc_need();
         Ok(true)
     }

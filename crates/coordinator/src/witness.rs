@@ -22,7 +22,7 @@ use crate::leadership::Leadership;
 use crate::load_repair;
 use crate::own_log::{OwnLog, read_counters, read_metrics};
 use crate::pipelined::{LockScan, PipelineGuard, Writes, max_wait, scan_locks};
-use crate::policy::lag;
+use crate::policy::{earlier, lag};
 use crate::seal_wait::SealWait;
 use crate::store_pages;
 
@@ -80,6 +80,10 @@ pub(crate) struct Witness {
     seal_wait: SealWait,
     /// The stores whose lost flush no seal has recorded yet.
     lost: BTreeSet<u64>,
+    /// The stores that have reported a flush on their current stream.
+    streaming: BTreeSet<u64>,
+    /// When the last such stream of each store ended.
+    contact_lost: BTreeMap<u64, Instant>,
     guard: FlushGuard,
     pipelined: PipelineGuard,
     /// By store. Another process or address of a store gets a new one.
@@ -130,6 +134,8 @@ impl Witness {
             sealing: JoinSet::new(),
             seal_wait: SealWait::default(),
             lost: BTreeSet::new(),
+            streaming: BTreeSet::new(),
+            contact_lost: BTreeMap::new(),
             guard: FlushGuard::default(),
             pipelined: PipelineGuard::default(),
             publishers: BTreeMap::new(),
@@ -176,6 +182,19 @@ impl Witness {
         self.guard.add_report(store, self.began.elapsed());
         self.has_new_reports = true;
         self.last_report = Instant::now();
+    }
+
+    /// Like [`Witness::add_report`], for a report on the stream of the store.
+    pub fn add_streamed_report(&mut self, store: u64) {
+        self.streaming.insert(store);
+        self.add_report(store);
+    }
+
+    /// The stream of a store has ended, or could not be opened.
+    pub fn lose_contact(&mut self, store: u64) {
+        if self.streaming.remove(&store) {
+            self.contact_lost.insert(store, Instant::now());
+        }
     }
 
     pub fn last_reading_of(&self, store: u64) -> Option<Reading> {
@@ -387,7 +406,12 @@ impl Witness {
             if self.guard.take_left_early(store) && round.stored > self.approved {
                 self.lost.insert(store);
             }
+            let unwatched_since = self
+                .contact_lost
+                .get(&store)
+                .map_or(Ts::ZERO, |lost| earlier(round.now, lost.elapsed()));
             round.stores.push(StoreReading {
+                unwatched_since: Some(unwatched_since),
                 store,
                 counters: reading.map(|reading| reading.counters),
                 baseline: self.baselines.get(&store).copied(),

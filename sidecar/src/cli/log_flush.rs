@@ -6,10 +6,8 @@ use pitr_foundation::cluster::Cluster;
 use pitr_foundation::storage::open_task;
 use pitr_foundation::storage_url::environment;
 use pitr_foundation::{StorageUrl, time};
-use pitr_operations::log::find_task;
+use pitr_operations::log::{find_task, flush};
 use pitr_storage::SharedStorage;
-use pitr_timeline::catalog;
-use pitr_timeline::present::Present;
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -23,7 +21,8 @@ Examples:
   tikv-pitr log flush --wait 30s -u PD:2379 -s s3://BUCKET/prod
 
 This asks the stores to flush, and reads the archive until it covers the time of the call. The exit
-code is 75 if the log is paused, or does not get there in time.";
+code is 75 if the log is paused, or does not get there in time. It is 22 or 23 if a restore to that
+time would be refused or unverified.";
 
 /// Arguments of `log flush`.
 #[derive(Debug, clap::Args)]
@@ -66,13 +65,15 @@ pub async fn run(args: Args) -> Outcome {
     let cluster = args.pd.connect().await?;
     let (at, limit) = (cluster.now().await?, args.limit.max_wait);
     let mut archives = Vec::new();
-    for storage in storages(&args, &cluster, at).await? {
-        let archive = catalog::open(&storage).await?;
-        let present = Present::of_cluster(&archive, &cluster).await?;
+    let storages = storages(&args, &cluster, at).await?;
+    for storage in &storages {
         archives.push(Flushed {
             storage: storage.uri(),
-            checkpoint: time::show(present.wait(at, limit).await?),
+            checkpoint: time::show(flush::reach(&cluster, storage, at, limit).await?),
         });
+    }
+    for storage in &storages {
+        flush::require_exact(storage, at).await?;
     }
 
     let at = time::show(at);

@@ -1,17 +1,30 @@
-//! `log stop`: removes a task and the safepoints that held GC for it.
+//! `log stop`: logs the last commits, and then removes a task and the safepoints that held GC for it.
 
-use pitr_failure::Exit;
-use pitr_operations::log;
+use std::time::Duration;
+
+use pitr_cluster::tasks::Task;
+use pitr_failure::{Exit, Failure, NextCommand, advice};
+use pitr_format::Ts;
+use pitr_foundation::cluster::Cluster;
+use pitr_foundation::storage::{open_task, quoted};
+use pitr_foundation::storage_url::environment;
+use pitr_foundation::time;
+use pitr_operations::log::{self, flush};
 use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::Outcome;
 use super::args::{OutputArgs, TaskArgs};
+use super::present_args::WaitArgs;
 use super::unsafe_version_args::UnsafeVersionArgs;
 
 const EXAMPLES: &str = "\
 Examples:
   tikv-pitr log stop --task-name pitr -u PD:2379
+  tikv-pitr log stop --task-name pitr --wait 0s -u PD:2379
+
+This first does what `log flush` does. If the log does not reach the time of the call, or that time
+cannot be restored, the task remains. `--wait 0s` stops it at once, without its latest changes.
 
 Later changes are not logged. To suspend the log without losing changes, use `log pause`.";
 
@@ -21,6 +34,8 @@ Later changes are not logged. To suspend the log without losing changes, use `lo
 pub struct Args {
     #[command(flatten)]
     task: TaskArgs,
+    #[command(flatten)]
+    limit: WaitArgs,
     #[command(flatten)]
     unsafe_version: UnsafeVersionArgs,
     #[command(flatten)]
@@ -34,11 +49,25 @@ pub(super) struct Report {
     task: String,
     /// Service safepoints that were released.
     released: Vec<String>,
+    /// The end of its log. Absent with `--wait 0s`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    checkpoint: Option<time::Shown>,
 }
 
 /// Runs the verb.
 pub async fn run(args: Args) -> Outcome {
     let cluster = args.task.pd.connect().await?;
+    let mut flushed = None;
+    if !args.limit.max_wait.is_zero() {
+        let task = log::find_task(&cluster, &args.task.task_name).await?;
+        let flushing = Box::pin(flush_last(&cluster, &task, args.limit.max_wait));
+        flushed = Some(
+            flushing
+                .await
+                .map_err(|failure| not_stopped(failure, &task))?,
+        );
+    }
+
     let released = log::stop::stop(
         &cluster,
         &args.task.task_name,
@@ -48,12 +77,45 @@ pub async fn run(args: Args) -> Outcome {
     let report = Report {
         task: args.task.task_name,
         released,
+        checkpoint: flushed.as_ref().map(|flushed| time::show(flushed.end)),
     };
     args.output.show(&report, || {
+        let archive = match &report.checkpoint {
+            Some(end) => format!("its archive has the log up to {end}"),
+            None => "its archive lacks the changes after its last checkpoint".to_owned(),
+        };
         format!(
-            "task {} is stopped and no longer blocks GC; its archive is unchanged",
+            "task {} is stopped and no longer blocks GC; {archive}",
             report.task
         )
     })?;
-    Ok(Exit::Ok)
+    flushed
+        .and_then(|flushed| flushed.doubt)
+        .map_or(Ok(Exit::Ok), Err)
+}
+
+/// A log that has reached the time of the call.
+struct Flushed {
+    end: Ts,
+    /// Why a restore to that time would be unverified.
+    doubt: Option<Failure>,
+}
+
+async fn flush_last(cluster: &Cluster, task: &Task, limit: Duration) -> Result<Flushed, Failure> {
+    let at = cluster.now().await?.min(task.end_ts());
+    let storage = open_task(&task.info, &environment())?;
+    let end = flush::reach(cluster, &storage, at, limit).await?;
+    let doubt = match flush::require_exact(&storage, at).await {
+        Ok(()) => None,
+        Err(failure) if failure.exit() == Exit::Unverified => Some(failure),
+        Err(failure) => return Err(failure),
+    };
+    Ok(Flushed { end, doubt })
+}
+
+fn not_stopped(failure: Failure, task: &Task) -> Failure {
+    let stop = NextCommand::log_stop(quoted(&task.name));
+    failure
+        .effect("the task is not stopped, because its latest changes could not be restored")
+        .action(advice!["fix the cause, and run this command again. To stop the log without these changes, run ", stop])
 }

@@ -67,7 +67,7 @@ fn the_sidecar_of_a_store_that_is_scaled_in_ends_with_the_reason_and_lets_go_of_
     cluster.wait_checkpoint(client.now());
     stays.stop();
     cluster
-        .run(&["log", "stop", "--task-name", "t", "--json"])
+        .run(&["log", "stop", "--wait", "0s", "--task-name", "t", "--json"])
         .json();
     let now = client.now();
     let floor = client.ask(|pd| async move { pd.raise_txn_safe_point(now).await });

@@ -186,7 +186,7 @@ fn a_volume_of_yesterday_stands_beside_the_living_one_and_its_log_knows_that_it_
     let (target, ran) = restore_all(archive);
     assert_eq!(ran.json()["verified"], true);
     assert_eq!(scan(&target, RANGE_OF_B)["keys"], 0);
-    let again = source.run(&["log", "stop", "--task-name", "t"]);
+    let again = source.run(&["log", "stop", "--wait", "0s", "--task-name", "t"]);
     assert_eq!(again.code, 0);
     source.log_start(&archive.url()).json();
     living.sidecar.stop();
@@ -503,11 +503,15 @@ fn nothing_is_ingested_next_to_live_data_on_a_version_where_that_is_unsafe() {
 }
 
 #[test]
-fn a_restore_of_all_versions_warns_that_it_has_to_ingest() {
+fn a_restore_of_all_versions_is_refused_where_an_ingest_is_unsafe() {
     let live = living();
     let ran = bring_back(&live.source, &live.archive, &["--versions", "all"]);
-    assert_eq!(ran.json()["verified"], true);
-    assert!(ran.stderr.contains("8.5.3 to 8.5.7"), "{}", ran.stderr);
+    ran.fails_with(11, &["PITR1107", "8.5.3 to 8.5.7"]);
+    // It has left nothing that would stand in the way of its advice.
+    assert_eq!(
+        bring_back(&live.source, &live.archive, &[]).json()["verified"],
+        true
+    );
 }
 
 #[test]

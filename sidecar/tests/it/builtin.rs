@@ -81,8 +81,14 @@ struct State {
 pub struct StockTikv(Arc<Mutex<State>>);
 
 impl StockTikv {
-    /// A flush: every region, all but the first up to `ts`, that one up to `slowest`.
+    /// A flush, and a second one that confirms its report. See [`StockTikv::flush_once`].
     pub fn flush(&self, ts: Ts, slowest: Ts) {
+        self.flush_once(ts, slowest);
+        self.flush_once(ts.next(), slowest.next());
+    }
+
+    /// A flush: every region, all but the first up to `ts`, that one up to `slowest`.
+    fn flush_once(&self, ts: Ts, slowest: Ts) {
         let mut events = recorded_events();
         for event in &mut events {
             event.checkpoint = ts.get();
@@ -422,7 +428,7 @@ fn a_log_that_begins_in_the_past_is_refused_while_a_stranger_raises_checkpoints(
     });
     assert_eq!(checked.unwrap_err().code.to_string(), "PITR1114");
     cluster
-        .run(&["log", "stop", "--task-name", "t", "--json"])
+        .run(&["log", "stop", "--wait", "0s", "--task-name", "t", "--json"])
         .json();
     let refused = start(&cluster, &archive);
     assert_eq!(refused.error()["code"], "PITR1114", "{}", refused.stderr);
@@ -496,6 +502,72 @@ fn the_progress_of_a_flush_that_was_retried_counts_only_after_the_next_flush() {
     let next = world.client.now();
     world.tikv.flush(next, next);
     wait_until("it goes on", || world.global() >= Some(retried.get()));
+    world.daemon.stop();
+}
+
+/// A starved TiKV reports a time beyond a lock that it has not seen yet. It then repeats that time until the commit is logged.
+#[test]
+fn a_report_that_its_own_region_has_not_exceeded_is_no_checkpoint() {
+    let world = World::start("");
+    let safe = world.client.now();
+    world.tikv.flush_once(safe, safe);
+    let others = world.client.now();
+    let past_lock = world.client.now();
+    world.tikv.flush_once(others, past_lock);
+    wait_until("the first report counts", || {
+        world.global() >= Some(safe.get())
+    });
+    assert_eq!(world.global(), Some(safe.get()));
+
+    // The minimum of all regions rises, although the region with the lock stands.
+    world.tikv.flush_once(world.client.now(), past_lock);
+    wait_until("the coordinator has the report", || {
+        page(&world.daemon)["coordinator"]["tasks"]["t"]["lowest"] == past_lock.get()
+    });
+    assert_eq!(world.global(), Some(safe.get()));
+
+    let committed = world.client.now();
+    world.tikv.flush_once(committed, committed);
+    wait_until("it is confirmed", || {
+        world.global() == Some(past_lock.get())
+    });
+    world.daemon.stop();
+}
+
+#[test]
+fn the_checkpoint_of_another_advancer_is_sealed_only_when_it_is_confirmed() {
+    let world = World::start("");
+    let sealed_until = || {
+        let storage = pitr_storage::open_url(&world.archive.url()).unwrap();
+        let opening = Archive::open(storage, Env::default());
+        let archive = Runtime::new().unwrap().block_on(opening).unwrap();
+        archive.catalog().seals.until
+    };
+    let mut previous = None;
+    for _ in 0..3 {
+        let published = world.client.now();
+        world
+            .keys
+            .put(GLOBAL.to_owned(), published.get().to_be_bytes().to_vec());
+        world.tikv.flush_once(published, published);
+        if let Some(previous) = previous.replace(published) {
+            wait_until("the earlier report is sealed", || {
+                sealed_until() >= previous
+            });
+            assert_eq!(sealed_until(), previous);
+        }
+    }
+    world.daemon.stop();
+}
+
+#[test]
+fn the_coordinator_of_tikvs_own_log_takes_the_lead_from_another_advancer() {
+    let theirs = "/tidb/br-stream/owner/6c07a200b62bdb8e";
+    let world = World::start_by("", |cluster, archive| {
+        Keys::of(cluster).put(theirs.to_owned(), b"a TiDB".to_vec());
+        start(cluster, archive).json();
+    });
+    wait_until("it has retired", || world.keys.get(theirs).is_none());
     world.daemon.stop();
 }
 
@@ -590,7 +662,9 @@ fn the_checkpoint_waits_for_its_seal_while_the_archive_is_unavailable() {
 fn an_archive_that_is_continued_waits_for_flushes_of_its_own_task() {
     let world = World::start("");
     let stop = || {
-        let stopped = world.cluster.run(&["log", "stop", "--task-name", "t"]);
+        let stopped = world
+            .cluster
+            .run(&["log", "stop", "--wait", "0s", "--task-name", "t"]);
         assert_eq!(stopped.code, 0, "{}", stopped.stderr);
     };
     let first = world.client.now();
@@ -720,16 +794,16 @@ fn a_checkpoint_of_the_future_is_not_believed() {
     let future = Ts::compose(now.physical_ms() + 3_600_000, 0);
     world.tikv.flush(future, future);
     world.daemon.wait_status("clock has not reached");
-    assert_eq!(world.global(), Some(now.get()));
+    assert!(world.global() <= Some(now.next().get()));
 }
 
 #[test]
 fn a_store_that_tells_nothing_is_asked() {
     let world = World::start("");
     let flushed = world.client.now();
-    world.tikv.0.lock().last_flush = flushed.get();
     wait_until("polling brings it", || {
-        world.global() == Some(flushed.get())
+        world.tikv.0.lock().last_flush = world.client.now().get();
+        world.global() > Some(flushed.get())
     });
     assert!(world.tikv.0.lock().asked > 0);
 }

@@ -191,7 +191,15 @@ fn a_store_logs_through_failures_pauses_and_restarts_and_holds_gc_until_its_task
     assert_eq!(status["sidecars"].as_array().unwrap().len(), 1, "{status}");
 
     cluster
-        .run(&["log", "stop", "--task-name", &task, "--json"])
+        .run(&[
+            "log",
+            "stop",
+            "--wait",
+            "0s",
+            "--task-name",
+            &task,
+            "--json",
+        ])
         .json();
     let now = client.now();
     wait_until("GC is released", || gc_limit(now) == now);

@@ -136,7 +136,7 @@ fn the_key_of_a_store_follows_its_tasks_and_goes_with_its_sidecar() {
         .json();
     wait_until("the key tells of the pause", || state(&keys) == "paused");
     cluster
-        .run(&["log", "stop", "--task-name", "t", "--json"])
+        .run(&["log", "stop", "--wait", "0s", "--task-name", "t", "--json"])
         .json();
     wait_until("a task that is gone leaves the key", || {
         member(&keys).is_some_and(|member| member["tasks"] == json!([]))

@@ -167,7 +167,7 @@ fn the_end_of_a_task_lets_go_of_gc_at_once() {
         };
         assert_eq!(floor().0.get(), start - 1, "no sidecar holds it yet");
         cluster
-            .run(&["log", "stop", "--task-name", "t", "--json"])
+            .run(&["log", "stop", "--wait", "0s", "--task-name", "t", "--json"])
             .json();
         let (free, now) = floor();
         assert_eq!(free, now);

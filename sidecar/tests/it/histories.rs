@@ -61,7 +61,7 @@ fn disks_that_were_set_back_end_the_log_and_the_archive_keeps_the_history_that_i
     assert_eq!(status.code, 11, "{}", status.stderr);
     assert!(status.stderr.contains("PITR1412"), "{}", status.stderr);
 
-    let stop = ["log", "stop", "--task-name", "t", "--json"];
+    let stop = ["log", "stop", "--wait", "0s", "--task-name", "t", "--json"];
     cluster.run(&stop).json();
     let refused = cluster.log_start(&archive.url());
     assert_eq!(refused.code, 11, "{}", refused.stderr);
@@ -111,7 +111,7 @@ fn a_second_copy_stays_exact_when_a_rolled_back_cluster_stops_its_log_and_starts
     assert_copy_stays_exact();
 
     cluster
-        .run(&["log", "stop", "--task-name", "t", "--json"])
+        .run(&["log", "stop", "--wait", "0s", "--task-name", "t", "--json"])
         .json();
     assert_copy_stays_exact();
 
@@ -152,7 +152,7 @@ fn a_log_that_is_stopped_and_started_does_not_lead_across_disks_that_were_set_ba
     let (cluster, copy) = logged(&archive);
     log(&cluster, 2);
     let cluster = cluster.set_back(&copy);
-    let stop = ["log", "stop", "--task-name", "t", "--json"];
+    let stop = ["log", "stop", "--wait", "0s", "--task-name", "t", "--json"];
     cluster.run(&stop).json();
     let refused = cluster.log_start(&archive.url());
     assert_eq!(refused.code, 11, "{}", refused.stderr);
@@ -216,7 +216,7 @@ fn a_cluster_whose_addresses_have_all_changed_goes_on_when_it_is_told_to_take_ov
     let (before, copy) = logged(&archive);
     drop(before);
     let cluster = Cluster::clone_from(&copy);
-    let stop = ["log", "stop", "--task-name", "t", "--json"];
+    let stop = ["log", "stop", "--wait", "0s", "--task-name", "t", "--json"];
     cluster.run(&stop).json();
     let refused = cluster.log_start(&archive.url());
     assert_eq!(refused.code, 11, "{}", refused.stderr);
@@ -230,7 +230,7 @@ fn a_cluster_whose_addresses_have_all_changed_goes_on_when_it_is_told_to_take_ov
 
 /// Gives the archive to a cluster that others wrote after: `log stop`, `log start` refused, `log start --take-over`.
 fn take_over(cluster: &Cluster, archive: &Storage) -> serde_json::Value {
-    let stop = ["log", "stop", "--task-name", "t", "--json"];
+    let stop = ["log", "stop", "--wait", "0s", "--task-name", "t", "--json"];
     cluster.run(&stop).json();
     let refused = cluster.log_start(&archive.url());
     assert_eq!(refused.code, 11, "{}", refused.stderr);
@@ -271,7 +271,7 @@ fn what_a_copy_wrote_while_the_cluster_was_down_is_taken_out_and_the_log_goes_on
 #[track_caller]
 fn assert_take_over_changes_nothing(cluster: &Cluster, archive: &Storage, reason: &str) {
     let before = (visible(archive), claim_of(archive));
-    let stop = ["log", "stop", "--task-name", "t", "--json"];
+    let stop = ["log", "stop", "--wait", "0s", "--task-name", "t", "--json"];
     cluster.run(&stop).json();
     let refused = cluster.log_start_with(&archive.url(), &["--take-over"]);
     refused.fails_with(11, &[reason]);
@@ -310,7 +310,7 @@ fn a_cluster_knows_the_log_that_it_wrote_under_another_url() {
     let (cluster, _) = logged(&archive);
     let link = links.path().join("archive");
     std::os::unix::fs::symlink(archive.dir(), &link).unwrap();
-    let stop = ["log", "stop", "--task-name", "t", "--json"];
+    let stop = ["log", "stop", "--wait", "0s", "--task-name", "t", "--json"];
     cluster.run(&stop).json();
     cluster
         .log_start(&format!("local://{}", link.display()))
@@ -343,7 +343,7 @@ fn a_log_that_another_tool_wrote_meanwhile_is_continued_when_the_operator_says_s
     let archive = Storage::new();
     let (cluster, _) = logged(&archive);
     cluster
-        .run(&["log", "stop", "--task-name", "t", "--json"])
+        .run(&["log", "stop", "--wait", "0s", "--task-name", "t", "--json"])
         .json();
     // As a TiKV leaves it that wrote the log itself.
     let reached = Client::of(&cluster).now();

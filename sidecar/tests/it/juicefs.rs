@@ -262,7 +262,7 @@ fn a_prefix_that_covers_another_volume_is_told_with_the_range_of_the_one() {
 
     // That range has the one volume only.
     cluster
-        .run(&["log", "stop", "--task-name", "t", "--json"])
+        .run(&["log", "stop", "--wait", "0s", "--task-name", "t", "--json"])
         .json();
     client.put(b"vol\xFDsetting", b"{}");
     let other = Storage::new().url();

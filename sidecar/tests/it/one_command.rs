@@ -195,7 +195,7 @@ fn a_task_in_the_storage_is_adopted_and_a_stopped_one_is_continued_at_the_next_s
     assert_eq!(cluster.log_status()["tasks"].as_array().unwrap().len(), 1);
     cluster.wait_checkpoint(client.now());
     cluster
-        .run(&["log", "stop", "--task-name", "t", "--json"])
+        .run(&["log", "stop", "--wait", "0s", "--task-name", "t", "--json"])
         .json();
     client.put(b"key", b"2");
     let while_stopped = client.now();

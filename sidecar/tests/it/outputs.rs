@@ -55,7 +55,9 @@ fn no_help_is_lost_in_silence() {
 
 #[test]
 fn every_verb_without_a_cluster_fails_when_its_output_is_lost() {
-    let archive = GoldenArchive::with_head("log-basic").proven_empty();
+    let archive = GoldenArchive::with_head("log-basic")
+        .proven_empty()
+        .sealed();
     let url = archive.url();
     let log = archive.objects(".log").remove(0);
     let config = archive.file("c.toml");
@@ -107,9 +109,11 @@ fn a_verb_that_changes_a_cluster_does_its_work_before_it_tells_of_lost_output() 
     }
     // Nobody would see the next page either.
     tells_of_lost_output(&["status", "--watch", "1h", "-u", &pd]);
-    tells_of_lost_output(&["log", "stop", "--task-name", "t", "-u", &pd]);
+    tells_of_lost_output(&["log", "stop", "--wait", "0s", "--task-name", "t", "-u", &pd]);
     assert_eq!(cluster.log_status()["tasks"], serde_json::json!([]));
-    let archive = GoldenArchive::with_head("log-basic").proven_empty();
+    let archive = GoldenArchive::with_head("log-basic")
+        .proven_empty()
+        .sealed();
     tells_of_lost_output(&["restore", "point", "-s", &archive.url(), "-u", &pd]);
     let (digest, keys) = cluster.scan_digest(pitr_format::Ts::new(archive.end_ts));
     assert!(keys > 0, "{digest}");

@@ -74,7 +74,15 @@ fn a_target_whose_clock_is_only_slightly_behind_is_not_refused() {
     );
     let url = archive.url();
     let restored = target
-        .run(&["restore", "point", "--accept-gaps", "--json", "-s", &url])
+        .run(&[
+            "restore",
+            "point",
+            "--accept-gaps",
+            "--accept-doubts",
+            "--json",
+            "-s",
+            &url,
+        ])
         .json();
     assert_eq!(restored["restored"]["tso"], ahead.get(), "{restored}");
 }
@@ -128,7 +136,12 @@ fn a_stopped_task_leaves_pd_clean_and_its_archive_can_be_continued() {
     let sidecar = Sidecar::start(&cluster);
     let client = Client::of(&cluster);
     cluster.wait_checkpoint(client.now());
-    assert_eq!(cluster.run(&["log", "stop", "--task-name", "t"]).code, 0);
+    assert_eq!(
+        cluster
+            .run(&["log", "stop", "--wait", "0s", "--task-name", "t"])
+            .code,
+        0
+    );
     assert_eq!(cluster.log_status()["tasks"].as_array().unwrap().len(), 0);
     crate::system::wait_until("the task is unloaded", || {
         sidecar.page("/status.json").contains("\"tasks\":[]")

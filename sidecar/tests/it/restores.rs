@@ -22,7 +22,9 @@ fn keys_now(cluster: &Cluster) -> u64 {
 
 #[test]
 fn while_a_restore_runs_neither_another_one_nor_a_log_begins() {
-    let archive = GoldenArchive::with_head("log-basic").proven_empty();
+    let archive = GoldenArchive::with_head("log-basic")
+        .proven_empty()
+        .sealed();
     let bucket = Bucket::of(&archive.file(""));
     let (target, url) = (Cluster::start(), bucket.url());
     let keys = Keys::of(&target);
@@ -58,7 +60,9 @@ fn while_a_restore_runs_neither_another_one_nor_a_log_begins() {
 
 #[test]
 fn a_cluster_whose_log_runs_is_no_target() {
-    let archive = GoldenArchive::with_head("log-basic").proven_empty();
+    let archive = GoldenArchive::with_head("log-basic")
+        .proven_empty()
+        .sealed();
     let (target, log) = (Cluster::start(), Storage::new());
     target.log_start(&log.url()).json();
     let restore = ["restore", "point", "-s", &archive.url()];
@@ -71,7 +75,7 @@ fn a_cluster_whose_log_runs_is_no_target() {
     assert_eq!(Keys::of(&target).list(IMPORTS), [""; 0]);
 
     target
-        .run(&["log", "stop", "--task-name", "t", "--json"])
+        .run(&["log", "stop", "--wait", "0s", "--task-name", "t", "--json"])
         .json();
     let restored = target.run(&[&restore[..], &["--json"]].concat());
     assert_eq!(restored.json()["verified"], true);
@@ -83,7 +87,9 @@ fn a_cluster_whose_log_runs_is_no_target() {
 
 #[test]
 fn a_log_that_is_being_started_while_a_restore_comes_and_goes_is_not_registered() {
-    let archive = GoldenArchive::with_head("log-basic").proven_empty();
+    let archive = GoldenArchive::with_head("log-basic")
+        .proven_empty()
+        .sealed();
     let (target, log) = (Cluster::start(), tempfile::tempdir().unwrap());
     let bucket = Bucket::of(log.path());
     let url = bucket.url();
@@ -106,7 +112,9 @@ fn a_log_that_is_being_started_while_a_restore_comes_and_goes_is_not_registered(
 
 #[test]
 fn a_restore_that_pd_forgot_writes_nothing_more() {
-    let archive = GoldenArchive::with_head("log-basic").proven_empty();
+    let archive = GoldenArchive::with_head("log-basic")
+        .proven_empty()
+        .sealed();
     let bucket = Bucket::of(&archive.file(""));
     let (target, url) = (Cluster::start(), bucket.url());
     let keys = Keys::of(&target);
@@ -157,7 +165,7 @@ fn each_ingest_needs_a_restore_that_is_alone_and_a_part_of_one_is_remembered() {
     }
     assert_eq!(refused(&restore), Err(Code::TargetIsLogged));
     target
-        .run(&["log", "stop", "--task-name", "t", "--json"])
+        .run(&["log", "stop", "--wait", "0s", "--task-name", "t", "--json"])
         .json();
     assert_eq!(refused(&restore), Ok(()));
     keys.delete(&keys.list(IMPORTS).remove(0));
@@ -181,7 +189,9 @@ fn each_ingest_needs_a_restore_that_is_alone_and_a_part_of_one_is_remembered() {
 
 #[test]
 fn a_target_that_only_looks_empty_is_refused_before_anything_is_written() {
-    let archive = GoldenArchive::with_head("log-basic").proven_empty();
+    let archive = GoldenArchive::with_head("log-basic")
+        .proven_empty()
+        .sealed();
     let restore = ["restore", "point", "-s", &archive.url()];
     // The delete is newer than everything in the archive.
     let (deleted, key) = (Cluster::start(), "upd/001".to_owned());
@@ -200,7 +210,9 @@ fn a_target_that_only_looks_empty_is_refused_before_anything_is_written() {
 
 #[test]
 fn a_full_target_is_refused_before_anything_is_written_and_a_plan_says_what_it_needs() {
-    let archive = GoldenArchive::with_head("log-basic").proven_empty();
+    let archive = GoldenArchive::with_head("log-basic")
+        .proven_empty()
+        .sealed();
     let url = archive.url();
     let verb = ["restore", "point", "-s", &url, "--json"];
     let dry_run = [&verb[..], &["--dry-run"]].concat();

@@ -166,7 +166,7 @@ fn another_spelling_of_a_storage_is_the_same_storage() {
     let (cluster, copy) = cluster.copied();
     log(&cluster, 2);
     let cluster = cluster.set_back(&copy);
-    let stop = ["log", "stop", "--task-name", "t", "--json"];
+    let stop = ["log", "stop", "--wait", "0s", "--task-name", "t", "--json"];
     cluster.run(&stop).json();
     let forked = cluster.log_start(&other);
     forked.fails_with(11, &["PITR1412"]);

@@ -107,7 +107,9 @@ fn every_verb_that_waits_for_pd_ends_with_130_on_each_signal() {
 
 #[test]
 fn every_verb_that_waits_for_a_storage_ends_with_130_on_each_signal() {
-    let archive = GoldenArchive::with_head("log-basic").proven_empty();
+    let archive = GoldenArchive::with_head("log-basic")
+        .proven_empty()
+        .sealed();
     let bucket = Bucket::of(&archive.file(""));
     let url = bucket.url();
     let log = archive.objects(".log").remove(0);
@@ -168,7 +170,9 @@ fn restore(pd: &str, url: &str) -> Child {
 
 #[test]
 fn a_restore_that_is_stopped_while_it_reads_has_written_nothing_and_can_be_given_again() {
-    let archive = GoldenArchive::with_head("log-basic").proven_empty();
+    let archive = GoldenArchive::with_head("log-basic")
+        .proven_empty()
+        .sealed();
     let bucket = Bucket::of(&archive.file(""));
     let (target, url) = (Cluster::start(), bucket.url());
     let client = Client::of(&target);
@@ -195,7 +199,9 @@ fn a_restore_that_is_stopped_while_it_reads_the_target_ends_soon() {
     Client::of(&source).put(b"k", b"v");
     let url = snapshot.url();
     source.run(&["backup", "txn", "-s", &url, "--json"]).json();
-    let archive = GoldenArchive::with_head("log-basic").proven_empty();
+    let archive = GoldenArchive::with_head("log-basic")
+        .proven_empty()
+        .sealed();
     for (verb, url) in [("txn", url), ("point", archive.url())] {
         let mut target = Cluster::start();
         let proxy = Recorder::before(&mut target);
@@ -213,7 +219,9 @@ fn a_restore_that_is_stopped_while_it_reads_the_target_ends_soon() {
 
 #[test]
 fn a_second_signal_changes_nothing_and_temporary_files_are_gone() {
-    let archive = GoldenArchive::with_head("log-basic").proven_empty();
+    let archive = GoldenArchive::with_head("log-basic")
+        .proven_empty()
+        .sealed();
     let bucket = Bucket::of(&archive.file(""));
     let (target, url) = (Cluster::start(), bucket.url());
     let temp = tempfile::tempdir().unwrap();
@@ -241,7 +249,9 @@ fn a_second_signal_changes_nothing_and_temporary_files_are_gone() {
 /// Kills of all kinds but `-9` remove them; so the next restore does it for that one.
 #[test]
 fn temporary_files_of_a_killed_restore_are_removed_by_the_next_one() {
-    let archive = GoldenArchive::with_head("log-basic").proven_empty();
+    let archive = GoldenArchive::with_head("log-basic")
+        .proven_empty()
+        .sealed();
     let bucket = Bucket::of(&archive.file(""));
     let (killed, living, target) = (Cluster::start(), Cluster::start(), Cluster::start());
     let temp = tempfile::tempdir().unwrap();
@@ -294,7 +304,9 @@ fn nohup_keeps_a_verb_alive_when_its_terminal_goes_away() {
 /// Wherever the signal hits: what the verb says of the target is true.
 #[test]
 fn a_restore_that_is_stopped_anywhere_tells_the_truth_about_its_target() {
-    let archive = GoldenArchive::with_head("log-basic").proven_empty();
+    let archive = GoldenArchive::with_head("log-basic")
+        .proven_empty()
+        .sealed();
     let url = archive.url();
     let mut target = Cluster::start();
     // How long the whole way takes here; the signals are spread over it.
@@ -384,7 +396,12 @@ fn a_log_start_that_is_killed_or_fails_at_any_write_registers_nothing_and_can_be
         let dir = tempfile::tempdir().unwrap();
         let bucket = Bucket::of(dir.path());
         cluster.log_start(&bucket.url()).json();
-        assert_eq!(cluster.run(&["log", "stop", "--task-name", "t"]).code, 0);
+        assert_eq!(
+            cluster
+                .run(&["log", "stop", "--wait", "0s", "--task-name", "t"])
+                .code,
+            0
+        );
         bucket.puts()
     };
     assert!(writes >= 3, "lock, probe and backupmeta: {writes}");
@@ -416,6 +433,11 @@ fn a_log_start_that_is_killed_or_fails_at_any_write_registers_nothing_and_can_be
         let started = cluster.log_start(&url);
         assert_eq!(started.code, 0, "write {nth}: {}", started.stderr);
         assert_eq!(tasks(), 1);
-        assert_eq!(cluster.run(&["log", "stop", "--task-name", "t"]).code, 0);
+        assert_eq!(
+            cluster
+                .run(&["log", "stop", "--wait", "0s", "--task-name", "t"])
+                .code,
+            0
+        );
     }
 }

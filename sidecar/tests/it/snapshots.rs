@@ -160,7 +160,7 @@ fn an_interrupted_snapshot_for_which_gc_cannot_be_held_any_more_is_not_resumed()
     let sidecar = Sidecar::start(&source);
     source.wait_checkpoint(client.now());
     sidecar.stop();
-    let stop = ["log", "stop", "--task-name", "t", "--json"];
+    let stop = ["log", "stop", "--wait", "0s", "--task-name", "t", "--json"];
     source.run(&stop).json();
     source.log_start(&url).json();
     // Somebody who drives GC has asked PD how far it may go; storage has removed nothing yet.

@@ -908,7 +908,7 @@ fn a_planned_switch_refuses_a_cluster_that_does_not_write_the_archive() {
     assert_refused(&clone);
 
     clone
-        .run(&["log", "stop", "--task-name", "t", "--json"])
+        .run(&["log", "stop", "--wait", "0s", "--task-name", "t", "--json"])
         .json();
     clone
         .log_start_with(&sites.archive.url(), &["--take-over"])

@@ -23,7 +23,7 @@ fn a_storage_that_cannot_keep_two_tasks_apart_is_for_one_that_says_so() {
     let notes = started.json()["notes"].to_string();
     assert!(notes.contains("cannot keep two tasks apart"), "{notes}");
     // An archive that exists goes on.
-    let stop = ["log", "stop", "--task-name", "t", "--json"];
+    let stop = ["log", "stop", "--wait", "0s", "--task-name", "t", "--json"];
     cluster.run(&stop).json();
     // Also where nothing may be deleted.
     bucket.fail("DELETE", "lock-probe", 403);

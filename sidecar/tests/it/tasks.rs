@@ -45,7 +45,15 @@ fn two_tasks_with_keys_of_their_own_run_at_once_and_each_restores_its_part() {
     }
     // The end of one leaves the other alone.
     cluster
-        .run(&["log", "stop", "--task-name", "one", "--json"])
+        .run(&[
+            "log",
+            "stop",
+            "--wait",
+            "0s",
+            "--task-name",
+            "one",
+            "--json",
+        ])
         .json();
     client.write(&[("step/after".to_owned(), Some(b"r".to_vec()))]);
     let after = client.now();

@@ -250,7 +250,12 @@ fn an_archive_that_lost_its_backupmeta_is_restored_and_gets_it_back() {
     assert!(metadata.stderr.contains(told), "{}", metadata.stderr);
     assert_restores(&source, &archive, &Cluster::start());
 
-    assert_eq!(source.run(&["log", "stop", "--task-name", "t"]).code, 0);
+    assert_eq!(
+        source
+            .run(&["log", "stop", "--wait", "0s", "--task-name", "t"])
+            .code,
+        0
+    );
     assert_eq!(source.log_start(&archive.url()).json()["restarted"], true);
     log(2);
     assert!(head.exists());

@@ -75,7 +75,7 @@ fn a_log_that_begins_where_an_archive_was_says_that_it_is_gone() {
     let note = "which is gone";
     let started = cluster.log_start(&url).json();
     assert!(!started["notes"].to_string().contains(note), "{started}");
-    let stop = ["log", "stop", "--task-name", "t", "--json"];
+    let stop = ["log", "stop", "--wait", "0s", "--task-name", "t", "--json"];
     cluster.run(&stop).json();
     fs::rename(&archive, disk.dir().join("away")).unwrap();
     let started = cluster.log_start(&url).json();

@@ -153,7 +153,7 @@ fn a_live_comparison_holds_gc_until_it_passes_or_fails() {
         // Afterwards, nothing else holds GC.
         sidecar.stop();
         cluster
-            .run(&["log", "stop", "--task-name", "t", "--json"])
+            .run(&["log", "stop", "--wait", "0s", "--task-name", "t", "--json"])
             .json();
 
         let proxy = Recorder::before(&mut cluster);

@@ -34,7 +34,7 @@ def main() -> None:
             fleet.verb("log", "start", "--task-name", "t", "--prefix", prefix, "-s", f"local://{place.path(f'archive-{number}')}")
             fleet.wait_checkpoint("t", TxnClient(fleet.pd).now(), 300)
             print(f"prefix {prefix}: {measure(fleet, args.seconds)}", flush=True)
-            fleet.verb("log", "stop", "--task-name", "t")
+            fleet.verb("log", "stop", "--wait", "0s", "--task-name", "t")
     finally:
         place.stop_all()
     shutil.rmtree(place.folder)

@@ -55,7 +55,7 @@ class Cases:
         self.cluster.stop_all()
         self.cluster.send({"write": 0})
         if self.task:
-            self.cluster.run("log", "stop", "--task-name", self.task)
+            self.cluster.run("log", "stop", "--wait", "0s", "--task-name", self.task)
             self.task = None
         self.cluster.send("stop_imitating")
 

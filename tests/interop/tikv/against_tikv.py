@@ -57,7 +57,7 @@ class WithTikv(unittest.TestCase):
         return self.fleet.verb(*start, *LOG_START_FLAGS, *flags)
 
     def log_stop(self, task="t"):
-        self.place.tikv_pitr("log", "stop", "--task-name", task, "-u", self.fleet.pd)
+        self.place.tikv_pitr("log", "stop", "--wait", "0s", "--task-name", task, "-u", self.fleet.pd)
 
     def wait_logged(self, task="t", seconds=120):
         """Until everything that is committed by now is in the archive."""

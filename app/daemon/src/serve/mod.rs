@@ -20,6 +20,7 @@ mod coordination;
 mod foreign_imports;
 mod jobs;
 mod key_cache;
+mod last_flush;
 mod own_thread;
 mod protection;
 mod reporting;
@@ -170,6 +171,7 @@ async fn run_service(
         store_status_addr: config.store_status_addr.clone(),
         log_backup: config.log_backup.clone(),
     };
+    let shutdown = last_flush::after_stop(stop, cluster.clone(), open_storage.clone());
     let capture = Capture {
         moves: RegionMoves::start(seat.clone(), security.clone(), service.hints.clone()),
         hints: service.hints.clone(),
@@ -196,7 +198,7 @@ async fn run_service(
         service,
         env,
     };
-    let ended = supervisor::run(context, stopped(&mut stop)).await;
+    let ended = supervisor::run(context, shutdown).await;
     // Without PD each of them waits until its time is over.
     tokio::join!(coordination.leave(), seat.leave(), help.leave());
     Ok(ended?)

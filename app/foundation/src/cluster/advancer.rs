@@ -12,7 +12,7 @@ pub async fn note(cluster: &Cluster) -> Result<Option<String>, Failure> {
         return Ok(None);
     };
     let follows = if is_coordinated(&cluster.etcd).await? {
-        "the tikv-pitr coordinator also advances the checkpoint, and takes the lead if sidecars write the log"
+        "the tikv-pitr coordinator takes the lead while a log runs"
     } else {
         "it queries TiKV directly, so the checkpoint stalls where TiKV's own log backup is off, until \
          `tikv-pitr serve` runs with `coordinator = true` (the default)"

@@ -18,6 +18,9 @@ const VERSIONED_SECONDS: u64 = 40;
 /// A meta grows with the regions of its store, even if it is empty.
 const META_BYTES_PER_SECOND: u64 = 16 << 10;
 
+/// A log without a retention period is budgeted like one that retains this much, until it is older.
+const ASSUMED_RETENTION_SECONDS: u64 = 14 * 24 * 3600;
+
 /// Returns how many metas a storage should retain at most.
 pub fn meta_budget(uri: &str) -> u64 {
     // Directories and Azure read all names for each partial listing.
@@ -66,7 +69,7 @@ pub struct Facts {
     pub is_new_archive: bool,
     /// Who flushes.
     pub writers: Writers,
-    /// The number of stores.
+    /// The number of stores. One that flushes twice in a round counts twice.
     pub stores: u64,
     /// The average size of a recent meta.
     pub meta_bytes: u64,
@@ -94,7 +97,7 @@ pub enum FlushLimit {
     MetaSize,
     /// The versions of an object that an S3-compatible server may allow.
     ObjectVersions,
-    /// The archive or its copy has no retention period.
+    /// The archive or its copy has no retention period, and has grown old.
     NoRetention,
     /// BR or a version up to 0.3.0 began the archive.
     OlderArchive,
@@ -177,7 +180,18 @@ fn within_budget(facts: &Facts) -> (u64, FlushLimit) {
     }
     for log in &facts.logs {
         let Some(seconds) = log.seconds else {
-            return (DEFAULT_FLUSH_SECONDS, FlushLimit::NoRetention);
+            // The interval grows with the age, so the number of metas grows only with its logarithm.
+            let (seconds, limit) = match facts.age_seconds {
+                ..=ASSUMED_RETENTION_SECONDS => {
+                    (ASSUMED_RETENTION_SECONDS, FlushLimit::ObjectBudget)
+                }
+                age => (age, FlushLimit::NoRetention),
+            };
+            limits.push((
+                facts.stores.saturating_mul(seconds).div_ceil(log.budget),
+                limit,
+            ));
+            continue;
         };
         // A longer interval removes none of the metas that were written already, so it bounds their number only for a while.
         let budget_seconds = seconds.max(log.budget * MIN_SECONDS / facts.stores.max(1));
@@ -307,6 +321,20 @@ mod tests {
     }
 
     #[test]
+    fn without_a_retention_period_it_grows_with_the_log() {
+        let on_day = |day: u64| {
+            chosen(&Facts {
+                logs: vec![log("s3://b/p", None)],
+                age_seconds: day * 24 * 3600,
+                ..defaults()
+            })
+        };
+        assert_eq!(on_day(28), (5, true, FlushLimit::Minimum));
+        assert_eq!(on_day(100), (18, true, FlushLimit::NoRetention));
+        assert_eq!(on_day(1000), (180, false, FlushLimit::NoRetention));
+    }
+
+    #[test]
     fn a_copy_and_large_metas_lengthen_it() {
         let with_copy = |days| Facts {
             logs: vec![log("s3://b/p", Some(14)), log("s3://c/p", days)],
@@ -316,10 +344,7 @@ mod tests {
             chosen(&with_copy(Some(97))),
             (17, true, FlushLimit::ObjectBudget)
         );
-        assert_eq!(
-            chosen(&with_copy(None)),
-            (180, false, FlushLimit::NoRetention)
-        );
+        assert_eq!(chosen(&with_copy(None)), (5, true, FlushLimit::Minimum));
         assert_eq!(
             chosen(&Facts {
                 meta_bytes: 257_000,

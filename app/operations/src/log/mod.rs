@@ -3,6 +3,7 @@
 pub mod already_running;
 pub mod compact;
 mod continued_archive;
+pub mod flush;
 pub mod flush_pace;
 pub mod job_reports;
 pub mod long_term;

@@ -30,6 +30,7 @@ use tokio::sync::watch;
 use super::coordination::Coordination;
 use super::coordination::archive_claims::ArchiveClaims;
 use super::jobs::JobRunner;
+use super::last_flush;
 use super::reporting::recovery_windows::RecoveryWindows;
 use super::reporting::{Reports, cluster_watch};
 use super::startup::{connect_to_pd, introduce_coordinator, startup_check};
@@ -92,7 +93,13 @@ pub(super) async fn serve(
         me,
         reports: reports.clone(),
     };
-    let mut until_stopped = stop.clone();
+    let (end, mut ending) = watch::channel(false);
+    let last_flush = last_flush::after_stop(stop.clone(), cluster.clone(), open_storage.clone());
+    let flushed = async move {
+        last_flush.await;
+        end.send_replace(true);
+    };
+    let mut until_stopped = ending.clone();
     let announced = announcement.run(async move { stopped(&mut until_stopped).await });
     let watcher = TaskWatcher {
         source: config.source,
@@ -100,7 +107,7 @@ pub(super) async fn serve(
         reports,
         open_storage,
     };
-    let (ended, ()) = tokio::join!(watcher.follow(stop), announced);
+    let (ended, (), ()) = tokio::join!(watcher.follow(&mut ending), announced, flushed);
     tokio::join!(coordination.leave(), help.leave());
     ended
 }

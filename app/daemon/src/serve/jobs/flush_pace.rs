@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use pitr_coordinator::pacing::TIKV_FLUSHES_PER_ROUND;
 use pitr_failure::Failure;
 use pitr_format::catalog::CURRENT;
 use pitr_format::meta_index::position;
@@ -149,7 +150,7 @@ async fn read_facts(
     );
 
     let (mut meta_bytes, mut may_limit_versions) = (0, false);
-    if merged.retention_seconds.is_some() && !matches!(setting, Setting::Fixed(_)) {
+    if !matches!(setting, Setting::Fixed(_)) {
         let after = position(now.earlier(MAX_PAUSE.as_millis() as u64));
         let metas = storage.list_after(META_DIR, &after, SAMPLED_METAS).await?;
         meta_bytes =
@@ -165,11 +166,17 @@ async fn read_facts(
                 true
             });
     }
+    let is_confirmed = host.runner.config.source == Source::Builtin && writers.takes_requests;
+    let flushes_per_store = if is_confirmed {
+        TIKV_FLUSHES_PER_ROUND
+    } else {
+        1
+    };
     Ok(Some(Facts {
         setting,
         is_new_archive: catalog.upkeep.snapshots_by_need,
         writers,
-        stores: stores.len() as u64,
+        stores: stores.len() as u64 * flushes_per_store,
         meta_bytes,
         may_limit_versions,
         logs,
