@@ -114,13 +114,14 @@ class ReleasedArchives(unittest.TestCase):
                 self.assertIn(["doubtful"], [state["kept_by"] for state in states if "problem" in state])
                 self.assertEqual(len(expected["digests"]), 4)
                 for label, written in expected["digests"].items():
-                    self.assertEqual(digest(scan(place, archive, label, *key)), written, label)
+                    self.assertEqual(digest(scan(place, archive, label, *key, "--accept-doubts")), written, label)
                 for at in "doubtful", "found-wrong", expected["wrong_at"]:
                     place.tikv_pitr("verify", "restore", *storage, *key, "--at", at, ends=(23,))
 
     def assert_reads(self, place: Workplace, archive: pathlib.Path, expected: dict[str, dict[str, str]]) -> None:
+        """The first releases leave no proof. The flag accepts no known loss."""
         for at, data in expected.items():
-            found = {key.decode(): value.decode() for key, value in scan(place, archive, int(at)).items()}
+            found = {key.decode(): value.decode() for key, value in scan(place, archive, int(at), "--accept-doubts").items()}
             self.assertEqual(found, data, f"at {at}")
 
 

@@ -44,15 +44,15 @@ class Sidecar(unittest.TestCase):
         client.chmod(0o755)
 
     def source(self) -> str:
-        return "-s s3://BUCKET/log"
+        return "-s s3://BUCKET/log --accept-doubts"
 
     def run_command(self, command: str) -> str:
+        """The recording has ended and builds an index. The guides announce the warnings, and the flag that accepts them."""
         command = command.replace(ARCHIVE, self.source()).replace("s3://BUCKET", shlex.quote(f"local://{self.folder}"))
         prelude = f'export PATH={shlex.quote(str(TARGET))}:"$PWD":"$PATH" TZ=UTC XDG_CACHE_HOME="$PWD/cache"; exec 2>&1'
         done = subprocess.run(["bash", "-eo", "pipefail", "-c", f"{prelude}; {command}"], cwd=self.folder, capture_output=True, text=True, timeout=600)
         self.assertEqual(done.returncode, 0, f"{command}\n{done.stdout}")
-        # The recording has ended and builds an index. The guides announce these warnings.
-        return re.sub(r"(?m)^WARNING: (?:the archive ends at|files ingested between .* are assumed to belong to an index) .*\n", "", done.stdout)
+        return re.sub(r"(?m)^WARNING: (?:the archive ends at|files ingested between .* probably belong to an index) .*\n", "", done.stdout)
 
     def check_example(self, command: str, shown: str) -> None:
         self.assertEqual(VARYING.sub("…", self.run_command(command)), VARYING.sub("…", shown), command)

@@ -21,6 +21,14 @@ def run(*words: object) -> "subprocess.CompletedProcess[str]":
     return subprocess.run([str(word) for word in (CURRENT, *words)], capture_output=True, text=True, timeout=START_SECONDS)
 
 
+def verdict_of(url: str, at: object) -> str:
+    """The verdict of `gaps`, whose exit code has to agree with it."""
+    done = run("gaps", "--json", "-s", url, "--at", at)
+    verdict = str(json.loads(done.stdout)["verdict"])
+    assert done.returncode == (0 if verdict == "exact" else 23), done
+    return verdict
+
+
 class Audits(WithWorkplace):
     def setUp(self) -> None:
         super().setUp()
@@ -54,7 +62,7 @@ class Audits(WithWorkplace):
         for url in it.url, copy:
             it.run("archive", "copy", "--to", copy)
             it.run(*truncate, url=url)
-            self.assertEqual(it.json("gaps", "--at", monthly(1), url=url)["verdict"], "inexact")
+            self.assertEqual(verdict_of(url, monthly(1)), "inexact")
 
     def test_a_state_inherits_an_unnoticed_range_delete(self) -> None:
         it = self.it
@@ -63,8 +71,8 @@ class Audits(WithWorkplace):
         it.take_snapshot()
         it.stop()
         it.run("log", "truncate", "--keep-daily", 1, "--yes")
-        self.assertEqual(it.json("gaps", "--at", "wrong")["verdict"], "unproven")
-        self.assertIn("found to differ", it.failure(0, "verify", "restore", "--at", "wrong"))
+        self.assertEqual(verdict_of(it.url, "wrong"), "unproven")
+        self.assertIn("found to differ", it.failure(23, "verify", "restore", "--at", "wrong"))
 
     def test_a_standby_that_has_stopped_at_a_wrong_state_is_not_promoted_as_sound(self) -> None:
         it, target = self.it, ManualClockCluster(self.place, "standby", day(6, 1)).start()
@@ -97,7 +105,7 @@ class Audits(WithWorkplace):
             it.take_snapshot()
             examined = b'"examined":%d' % it.snapshots()[-1]
             it.wait_for_job("the audit", lambda: examined in (it.archive / "tikv-pitr/catalog/current").read_bytes())  # noqa: B023
-            self.assertEqual(it.json("gaps", "--at", it.wait_archived())["verdict"], verdict)
+            self.assertEqual(verdict_of(it.url, it.wait_archived()), verdict)
 
 
 class LostStates(WithWorkplace):
@@ -230,7 +238,7 @@ class RecordedTidb(WithWorkplace):
         shutil.copytree(folder / "copy/v1/global_checkpoint", file.parent)
         (folder / "copy/v1/global_checkpoint" / file.name).write_bytes(struct.pack("<Q", real | 1 << 62))
         run("archive", "repair", "-s", source, "--from", copy)
-        self.assertEqual(run("gaps", "-s", source).returncode, 0)
+        self.assertEqual(run("gaps", "--accept-doubts", "-s", source).returncode, 0)
 
     def test_no_time_is_offered_between_the_last_flush_and_a_checkpoint_far_after_it(self) -> None:
         folder = self.unpack("stock-br")

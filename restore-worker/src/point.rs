@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use pitr_archive::inventory::{Inventory, Query, gaps};
+use pitr_archive::inventory::{Inventory, Query, gaps, tail};
 use pitr_archive::plan::{JudgedPlan, WorkFiles};
 use pitr_archive::snapshots::folders::list_path;
 use pitr_archive::snapshots::{ListError, Snapshot, SnapshotState};
@@ -57,10 +57,9 @@ async fn plan_log(
     tables: &Tables,
     temp_dir: &Path,
 ) -> Result<PointPlan, PlanError> {
-    let Some(time) = time.or(inventory.facts.latest().ok().flatten()) else {
-        return Err(PlanError::NoCheckpoint {
-            uri: archive.info.uri.clone(),
-        });
+    let time = match time {
+        Some(time) => time,
+        None => latest(archive, &inventory.facts).await?,
     };
     let plan = |snapshot| plan_from(archive, &inventory.facts, snapshot, time, tables, temp_dir);
     let choice = inventory.choose(archive, time, None);
@@ -75,6 +74,19 @@ async fn plan_log(
         }
         planned => planned,
     }
+}
+
+async fn latest(archive: &Archive, facts: &Facts) -> Result<Ts, PlanError> {
+    let Ok(Some(end)) = facts.latest() else {
+        return Err(PlanError::NoCheckpoint {
+            uri: archive.info.uri.clone(),
+        });
+    };
+    let proven = tail::proven_end(archive, facts, end).await?;
+    if let Some(proven) = proven {
+        tracing::warn!(archive = archive.info.uri, %proven, %end, "the unproven end of the log is left out");
+    }
+    Ok(proven.unwrap_or(end))
 }
 
 /// Describes the newest snapshot with which a restore to `time` could have begun.

@@ -41,7 +41,8 @@ impl State {
         Self::open(archive, Some(time), temp_dir.into()).await
     }
 
-    /// Like [`State::at`], for the latest time that the archive had when it was opened.
+    /// Like [`State::at`], for the latest time that the archive had when it was opened. If only its last few flushes are unproven,
+    /// that is the time before them.
     pub async fn latest(
         archive: &Archive,
         temp_dir: impl Into<PathBuf>,

@@ -63,6 +63,14 @@ for name in "Compact", "GetRegionProperties":
     WIRE.methods[f"/debugpb.Debug/{name}"] = [f"debugpb.{name}Request", f"debugpb.{name}Response"]
 
 
+def unrounded(next_timestamp):
+    """Skips the timestamps that could be the result of a conversion to a double, and those just after them."""
+    while True:
+        ts = next_timestamp()
+        if ts % (1 << 18) <= 1 or (ts % 10 >= 2 and ts % 64 >= 2):
+            return ts
+
+
 class Refused(Exception):
     """TiKV answered with an error for a key."""
 
@@ -88,6 +96,10 @@ class TxnClient:
         return self.unary(self.pd, f"/pdpb.PD/{method}", request)
 
     def now(self):
+        """Returns a timestamp that commands accept as a point in time, as they do the one before it."""
+        return unrounded(self.next_timestamp)
+
+    def next_timestamp(self):
         request = new("pdpb.TsoRequest", count=1)
         request.header.cluster_id = self.cluster_id
         answer = WIRE.type("pdpb.TsoResponse")

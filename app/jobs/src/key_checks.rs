@@ -44,7 +44,7 @@ pub(crate) async fn divide(host: &impl Host, at: Ts) -> Result<Option<Division>,
             .await?;
         let read = ReadAmounts::of(&state);
         // Only a plan of all keys shows this. The recorded result causes the snapshot that ends it.
-        if let Err(lost) = state.trust(Purpose::Keys).require()
+        if let Err(lost) = state.trust(Purpose::Keys).require_no_known_loss()
             && lost.what.starts_with(LOST_META)
             && let Some(run) = LastRun::of(
                 Kind::Restore,

@@ -21,7 +21,7 @@ pub struct JobProgress {
     pub phase: Phase,
     /// What is wrong.
     pub problem: Option<Problem>,
-    /// What its command said in the end, if that succeeded.
+    /// What its command said in the end, if that did its work.
     pub result: Option<Value>,
 }
 
@@ -32,6 +32,7 @@ impl JobProgress {
             JobState::Absent => (Phase::Pending, obstacle, None),
             JobState::Running(last) => (Phase::Running, last.as_ref(), None),
             JobState::Succeeded(document) => (Phase::Complete, None, Some(document)),
+            JobState::Unverified(document, doubt) => (Phase::Complete, Some(doubt), Some(document)),
             JobState::Failed(last) => (Phase::Failed, Some(last), None),
         };
         JobProgress {
@@ -50,6 +51,7 @@ impl JobProgress {
         now: Timestamp,
     ) -> Vec<Condition> {
         let (reason, message) = match (self.phase, &self.problem) {
+            (Phase::Complete, Some(doubt)) => ("Unverified", &*doubt.what),
             (_, Some(problem)) => ("Problem", &*problem.what),
             (Phase::Complete, None) => ("Done", done),
             (Phase::Pending, None) => ("Starting", "The Job is being created."),

@@ -2,6 +2,7 @@
 
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::Pod;
+use pitr_failure::Exit;
 use serde_json::Value;
 
 use crate::api::{ApiError, KubernetesApi};
@@ -19,6 +20,8 @@ pub enum JobState {
     Running(Option<Problem>),
     /// Its command succeeded, and printed this document.
     Succeeded(Value),
+    /// Its command did its work, printed this document, and exited with 23. It is not tried again.
+    Unverified(Value, Problem),
     /// It is not tried again.
     Failed(Problem),
 }
@@ -58,7 +61,13 @@ impl JobState {
                     format!("see `kubectl describe job {name}` and the logs of its pods"),
                 )
             };
-            return JobState::Failed(problem.unwrap_or_else(unknown));
+            let problem = problem.unwrap_or_else(unknown);
+            return match said {
+                Some(document) if document["error"]["exit_code"] == Exit::Unverified as u8 => {
+                    JobState::Unverified(document, problem)
+                }
+                _ => JobState::Failed(problem),
+            };
         }
         JobState::Running(problem)
     }
@@ -142,6 +151,18 @@ mod tests {
 
     fn failure(message: &str) -> Value {
         json!({"error": {"code": "PITR1001", "message": message, "place": "pd:1", "hint": "start PD"}})
+    }
+
+    #[test]
+    fn exit_code_23_keeps_the_result_of_the_command() {
+        let mut document = failure("no proof");
+        document["keys"] = json!(7);
+        let state = |document: &Value| {
+            JobState::of(&job("Failed"), &[ended("2026-01-01T00:00:09Z", document)])
+        };
+        assert!(matches!(state(&document), JobState::Failed(_)));
+        document["error"]["exit_code"] = json!(23);
+        assert!(matches!(state(&document), JobState::Unverified(result, _) if result["keys"] == 7));
     }
 
     #[test]

@@ -59,7 +59,9 @@ pub async fn reconcile(standby: Arc<Standby>, context: Arc<Context>) -> Result<A
     {
         match JobState::read(api, &name).await? {
             JobState::Absent => api.apply(&job).await?,
-            JobState::Running(Some(failed)) | JobState::Failed(failed) => problem = Some(failed),
+            JobState::Running(Some(failed))
+            | JobState::Failed(failed)
+            | JobState::Unverified(_, failed) => problem = Some(failed),
             JobState::Running(None) | JobState::Succeeded(_) => {}
         }
     }

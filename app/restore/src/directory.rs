@@ -48,13 +48,13 @@ pub struct RestoredDirectory {
     pub scan_digest: String,
     /// Keys that such a reader sees.
     pub keys: u64,
-    /// Whether the directory shows what the archive holds. False where changes are missing from the archive.
+    /// Whether the directory shows what the archive holds, and that is proven to be exact.
     pub verified: bool,
     /// Whether the archive holds every change up to the restored time.
     pub completeness: Verdict,
-    /// A warning says that the result may be wrong.
+    /// Why the restore is no success, although everything was written.
     #[serde(skip)]
-    pub has_doubts: bool,
+    pub problem: Option<Failure>,
     /// The DDL jobs of TiDB that affect the restore; absent without TiDB.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tidb: Option<DdlReport>,
@@ -147,9 +147,9 @@ async fn write(
         seconds,
         scan_digest: report.expected_scan.to_string(),
         keys: seen.count(),
-        verified: trust.require().is_ok(),
+        verified: trust.is_exact(),
         completeness: plan.completeness(),
-        has_doubts: !trust.is_exact(),
+        problem: trust.require().err(),
         tidb: plan.ddl().cloned(),
         warnings: plan.warnings().iter().map(Advice::from).collect(),
     })

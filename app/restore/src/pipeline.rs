@@ -146,7 +146,7 @@ pub struct Restored {
     pub proof: Option<Proof>,
     /// What must be read before the target is used.
     pub warnings: Vec<Advice>,
-    /// Whether the target shows what the archive holds, and nothing is known to be wrong with that.
+    /// Whether the target shows what the archive holds, and that is proven to be exact.
     pub is_verified: bool,
     /// Why the restore is no success all the same.
     pub problem: Option<Failure>,
@@ -255,9 +255,11 @@ pub async fn run(job: Job, events: &dyn Fn(Event<'_>)) -> Result<Restored, Failu
             restored.problem = Some(failure);
         }
     }
-    restored.is_verified = restored.problem.is_none();
+    let trust = restored.plan.trust(Purpose::Keys);
+    restored.is_verified = restored.problem.is_none() && trust.is_exact();
     record(&restored).await;
-    restored.problem = restored.problem.or(renamed.err());
+    // Only one failure is reported, and a lack of proof is the least.
+    restored.problem = restored.problem.or(renamed.err()).or(trust.require().err());
     Ok(restored)
 }
 
@@ -427,9 +429,8 @@ async fn check_target(
 ) -> Result<(), Failure> {
     let ranges = plan.target_ranges();
     // Transactions need only a majority of the replicas.
-    let by_transactions = volume.is_some()
-        && options.versions == Versions::Newest
-        && transactions::are_needed(cluster, options.versions).await?;
+    let by_transactions =
+        volume.is_some() && transactions::are_needed(cluster, options.versions).await?;
     if !by_transactions {
         checks::reachable(cluster, &ranges).await?;
     }
@@ -476,7 +477,7 @@ async fn rename_next_files(
     }
     let renaming = async {
         let now = cluster.now().await?;
-        juicefs_counters::set_next_chunk(cluster, volumes, now).await
+        juicefs_counters::separate_from_originals(cluster, volumes, now).await
     };
     let stopped = async {
         stop.clone().await;
@@ -488,7 +489,7 @@ async fn rename_next_files(
     };
     renamed.map_err(|failure| {
         let what = format!(
-            "restored, but a JuiceFS volume would still give new objects the same names as the live volume: {}",
+            "restored, but a JuiceFS volume could still overwrite or delete contents of the live volume: {}",
             failure.what
         );
         Failure { what, ..failure }.action("do not mount it for writing; restore it again")
@@ -514,10 +515,8 @@ _ => Advice::from(warning),
     }
     };
     let mut warnings: Vec<_> = plan.warnings().iter().map(describe).collect();
-    warnings.extend(
-        juicefs::warning_of_restored(volumes, &target.metadata_urls, keeps_counters)
-            .map(Advice::from),
-    );
+    let urls = &target.metadata_urls;
+    warnings.extend(juicefs::warning_of_restored(volumes, urls, keeps_counters));
     warnings
 }
 
@@ -532,7 +531,7 @@ impl Restored {
                 .action("remove it with `--remove-volume --yes` and restore it again; make sure that no client mounts it meanwhile"),
             None => failure,
         })?;
-        let Err(missing) = self.plan.trust(Purpose::Keys).require() else {
+        let Err(missing) = self.plan.trust(Purpose::Keys).require_no_known_loss() else {
             return Ok(());
         };
         let what = format!("restored, but {}", missing.what);
@@ -572,7 +571,7 @@ async fn record(restored: &Restored) {
         until: restored.plan.restored,
         outcome: match restored.log_report() {
             None => "restored, but not proved",
-            Some(report) if report.verified => "restored",
+            Some(_) if restored.problem.is_none() => "restored",
             Some(_) => "not restored as the archive has it",
         },
         holes: Vec::new(),

@@ -98,8 +98,7 @@ pub struct RestoreReport {
     pub scan_digest: String,
     /// Keys that such a reader sees.
     pub keys: u64,
-    /// Whether the target shows, then and now, what the archive holds. False where changes are missing from the
-    /// archive.
+    /// Whether the target shows, then and now, what the archive holds, and that is proven to be exact.
     pub verified: bool,
     /// How that was compared. With `checksum`, `scan_digest` is that of the archive.
     pub verified_by: Method,

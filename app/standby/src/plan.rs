@@ -2,18 +2,18 @@
 
 use std::time::Duration;
 
-use pitr_archive::inventory::gaps;
+use pitr_archive::inventory::{gaps, tail};
 use pitr_archive::lineage::Lineage;
 use pitr_archive::verdict::Origin;
 use pitr_failure::{Code, Failure};
-use pitr_format::Ts;
+use pitr_format::{EncodedRange, Ts};
 use pitr_foundation::time;
 use pitr_timeline::{
     Begin, CheckedState, KeySelection, Policy, Purpose, Timeline, Warning, When, doubts,
 };
 
 use crate::seat::Seat;
-use crate::state::{Cause, Content, Data, Position, StepKind};
+use crate::state::{Cause, Content, Data, Position, StepKind, Unproven};
 
 /// A longer backlog is divided, because an interrupted step begins again, and a promotion has to finish it.
 const MAX_STEP_BYTES: u64 = 1 << 30;
@@ -72,6 +72,12 @@ pub(crate) async fn revalidate(
     let Some(position) = state.data.position() else {
         return Ok(None);
     };
+    if position.unproven.is_none()
+        && let Some(unproven) = unwatched_before(timeline, position)
+    {
+        seat.update(|state| state.data.add_unproven(unproven.clone()))
+            .await?;
+    }
     let bypass = first_bypass(timeline, position).await?;
     let (cause, reason) = match (lineage, &bypass) {
         (Lineage::ForkedAt(at), _) => (
@@ -93,6 +99,23 @@ pub(crate) async fn revalidate(
     }
     seat.add_doubt(cause, reason, position.at).await?;
     Ok(bypass)
+}
+
+/// Returns the applied log that has turned out to be unproven. The coordinator may record an interval after a standby has passed it.
+fn unwatched_before(timeline: &Timeline, position: &Position) -> Option<Unproven> {
+    let proven = position
+        .since
+        .max(position.proven_until.map_or(Ts::ZERO, Ts::new));
+    let keys = EncodedRange::of_user_keys(timeline.ranges());
+    let verdict =
+        gaps::of_catalog(timeline.archive(), keys).judge_from(Origin::state(proven), position.at);
+    let gap = verdict.gaps().find(|gap| gap.cause.is_lack_of_proof())?;
+    Some(Unproven {
+        after: gap.after.max(proven),
+        until: position.at,
+        reason: Warning::UnknownCompleteness(format!("because {}", doubts::describe(gap)))
+            .to_string(),
+    })
 }
 
 pub(crate) async fn first_bypass(
@@ -242,14 +265,16 @@ pub(crate) fn is_lacking(failure: &Failure) -> bool {
     )
 }
 
-/// Plans the newest state in `(after, limit]`.
+/// Plans the newest state in `(after, limit]`. An unproven tail is left for a later step, because its log may still get records.
 async fn newest_state(timeline: &Timeline, after: Ts, limit: Ts) -> Result<Planned, Failure> {
-    match timeline
-        .inventory(Some(limit))
-        .await?
-        .facts
-        .latest_until(limit)
-    {
+    let facts = timeline.inventory(Some(limit)).await?.facts;
+    let mut newest = facts.latest_until(limit);
+    if let Some(end) = newest {
+        newest = tail::proven_end(timeline.archive(), &facts, end)
+            .await?
+            .or(newest);
+    }
+    match newest {
         Some(at) if at > after => whole_state(timeline, at, Begin::Newest).await,
         _ => Ok(Err(
             "the archive has no checkpoint and no snapshot".to_owned()

@@ -5,13 +5,13 @@
 //! that older sidecars lost.
 //!
 //! The record of an ingest has only an interval, without keys or amounts. So an import during an index build cannot be distinguished from
-//! the index. That is only a warning, because otherwise every export after `ADD INDEX` would fail.
+//! the index, and the rows are unproven until the next snapshot.
 
-use pitr_archive::verdict::{self, Cause, Gap, Grade, Purpose};
+use pitr_archive::verdict::{Cause, Gap, Grade, Purpose};
 use pitr_failure::{Code, Failure};
 use pitr_foundation::time;
 use pitr_timeline::tidb::Period;
-use pitr_timeline::{CheckedState, Warning, doubts};
+use pitr_timeline::{CheckedState, Trust, Warning, doubts};
 
 use crate::Name;
 
@@ -22,9 +22,31 @@ pub struct Judgement {
     pub warnings: Vec<String>,
     /// Why the rows may differ from those of the cluster. A command returns this after it has written its output.
     pub doubt: Option<Failure>,
+    /// Whether the archive does not prove the rows. The user may have accepted that, so there need not be a `doubt`.
+    pub is_unproven: bool,
 }
 
 impl Judgement {
+    /// Whether the rows are proven to be those of the cluster.
+    pub fn is_exact(&self) -> bool {
+        self.doubt.is_none() && !self.is_unproven
+    }
+
+    /// Records that the output cannot represent some values.
+    pub(crate) fn note_changed_values(&mut self, what: String) {
+        let doubt = Failure::new(Code::RowsNotVerified, &what)
+            .effect("the output has all rows, but these values differ from those of the cluster")
+            .action("if the difference matters, restore the cluster with `tikv-pitr restore point`, and read these rows with TiDB");
+        self.warnings.push(what);
+        self.add_doubt(Some(doubt));
+    }
+
+    /// Only one failure is reported, and a lack of proof is the least.
+    pub(crate) fn add_doubt(&mut self, other: Option<Failure>) {
+        let both = self.doubt.take().into_iter().chain(other);
+        self.doubt = both.min_by_key(|doubt| doubt.code == Code::Unproven);
+    }
+
     /// Judges the records of the catalog. An unlogged change has no keys, so it counts only in the period from which rows are read.
     pub(crate) fn of_catalog(state: &CheckedState) -> Self {
         Self::new(
@@ -43,14 +65,15 @@ impl Judgement {
         judgement
     }
 
-    /// Adds the warnings that are new, and the doubt if there is none yet.
+    /// Adds the warnings that are new, and the doubt.
     pub(crate) fn merge(&mut self, other: Self) {
         for warning in other.warnings {
             if !self.warnings.contains(&warning) {
                 self.warnings.push(warning);
             }
         }
-        self.doubt = self.doubt.take().or(other.doubt);
+        self.add_doubt(other.doubt);
+        self.is_unproven |= other.is_unproven;
     }
 
     /// Records that a table of a database cannot be read, while the others can.
@@ -62,12 +85,12 @@ impl Judgement {
                 "restore the cluster with `tikv-pitr restore point`, and read this table with TiDB",
             );
         self.warnings.push(what);
-        self.doubt.get_or_insert(doubt);
+        self.add_doubt(Some(doubt));
     }
 
-    fn new(warnings: &[Warning], verdict: &verdict::Judgement, uri: &str) -> Self {
-        // The verdict decides about the first, and the user has not typed the times that are read here.
-        let is_shown = |it: &&Warning| !matches!(it, Warning::Unlogged(_) | Warning::Rounded(_));
+    fn new(warnings: &[Warning], verdict: &Trust, uri: &str) -> Self {
+        // The verdict decides which of these concern rows.
+        let is_shown = |it: &&Warning| !matches!(it, Warning::Unlogged(_));
         let shown = warnings.iter().filter(is_shown).map(Warning::to_string);
         let worst = verdict.gaps().find(|gap| gap.cause.change().is_some());
         let change = worst.map(|gap| format!("rows may be wrong: {}", doubts::describe(gap)));
@@ -82,7 +105,11 @@ impl Judgement {
             });
         Judgement {
             warnings: shown.chain(change).collect(),
-            doubt: risk.map(|risk| failure(risk.to_string())).or(inexact),
+            doubt: risk
+                .map(|risk| failure(risk.to_string()))
+                .or(inexact)
+                .or(verdict.require().err()),
+            is_unproven: !verdict.is_exact(),
         }
     }
 }
@@ -95,7 +122,7 @@ fn describe_index_ingests(findings: &[(Grade, Gap)], index_builds: &[Period]) ->
         .map(|(_, gap)| (gap.after, gap.up_to))
         .reduce(|(from, to), (after, up_to)| (from.min(after), to.max(up_to)))?;
     Some(format!(
-        "files ingested between {} and {} are assumed to belong to an index that TiDB was building. If an unregistered import also ran then, its rows are missing; a time after the next snapshot or full backup has them",
+        "files ingested between {} and {} probably belong to an index that TiDB was building. If an unregistered import also ran then, its rows are missing; a time after the next snapshot or full backup has them",
         time::show(from).local,
         time::show(to).local
     ))
@@ -103,9 +130,12 @@ fn describe_index_ingests(findings: &[(Grade, Gap)], index_builds: &[Period]) ->
 
 #[cfg(test)]
 mod tests {
+    use pitr_archive::verdict;
     use pitr_failure::Exit;
     use pitr_format::Ts;
     use pitr_format::catalog::{UnloggedChange, UnloggedKind};
+
+    use pitr_timeline::Consent;
 
     use super::*;
 
@@ -117,12 +147,13 @@ mod tests {
         }
     }
 
-    fn judge_rows(gaps: Vec<Gap>, at_ms: u64, index_builds: Vec<Period>) -> verdict::Judgement {
+    fn judge_rows(gaps: Vec<Gap>, at_ms: u64, index_builds: Vec<Period>) -> Trust {
         let mut facts = verdict::Facts::of_log(Ts::ZERO, Some(Ts::MAX), true);
         facts.gaps = gaps;
-        facts
+        let verdict = facts
             .for_purpose(Purpose::Rows(index_builds))
-            .judge(Ts::compose(at_ms, 0))
+            .judge(Ts::compose(at_ms, 0));
+        Trust::of(verdict, None, Consent::default())
     }
 
     fn judge(kinds: &[UnloggedKind], grade: Grade, [start, end]: [u64; 2]) -> Judgement {
@@ -139,10 +170,13 @@ mod tests {
     }
 
     #[test]
-    fn a_schema_change_and_its_ingested_index_do_not_concern_rows() {
+    fn a_schema_change_does_not_concern_rows_but_an_ingest_during_it_may_be_an_import() {
         let kinds = [UnloggedKind::SchemaChange, UnloggedKind::Ingest];
+        let judgement = judge(&kinds[..1], Grade::Inexact, [1_500, 2_500]);
+        assert!(judgement.warnings.is_empty() && judgement.is_exact());
+
         let judgement = judge(&kinds, Grade::Inexact, [1_500, 2_500]);
-        assert!(judgement.warnings.is_empty() && judgement.doubt.is_none());
+        assert_eq!(judgement.doubt.unwrap().code, Code::Unproven);
     }
 
     #[test]
@@ -171,28 +205,42 @@ mod tests {
             assert_eq!(doubt.exit(), Exit::Unverified);
 
             let possible = judge(&kinds, Grade::Unproven, index_build);
-            assert_eq!((possible.warnings.len(), possible.doubt), (1, None));
+            assert_eq!(possible.warnings.len(), 1);
+            assert_eq!(possible.doubt.unwrap().code, Code::Unproven);
         }
     }
 
     #[test]
-    fn an_accepted_risk_leaves_rows_unverified_and_a_lack_of_proof_only_warns() {
-        for (warning, is_doubt) in [
-            (Warning::AcceptedGaps("a gap".into()), true),
-            (Warning::ChangesOnly(Ts::new(1)), true),
-            (Warning::DoubtfulSnapshot("a clone".into()), true),
-            (Warning::UnknownCompleteness("no seal".into()), false),
+    fn an_accepted_risk_and_a_lack_of_proof_leave_rows_unverified() {
+        let clone = Cause::DoubtfulSnapshot("a clone".into());
+        for (warning, cause, code) in [
+            (
+                Warning::AcceptedGaps("a gap".into()),
+                None,
+                Code::RowsNotVerified,
+            ),
+            (
+                Warning::ChangesOnly(Ts::new(1)),
+                None,
+                Code::RowsNotVerified,
+            ),
+            (
+                Warning::DoubtfulSnapshot("a clone".into()),
+                Some(clone),
+                Code::RowsNotVerified,
+            ),
+            (
+                Warning::UnknownCompleteness("no seal".into()),
+                Some(Cause::Unsealed),
+                Code::Unproven,
+            ),
         ] {
-            let gaps = match &warning {
-                Warning::DoubtfulSnapshot(what) => {
-                    vec![Gap::always(Cause::DoubtfulSnapshot(what.clone()))]
-                }
-                _ => Vec::new(),
-            };
-            let judgement =
-                Judgement::new(&[warning], &judge_rows(gaps, 1, Vec::new()), "memory://");
+            let gaps = Vec::from_iter(cause.map(Gap::always));
+            let trust = judge_rows(gaps, 1, Vec::new());
+            let judgement = Judgement::new(&[warning], &trust, "memory://");
             assert_eq!(judgement.warnings.len(), 1);
-            assert_eq!(judgement.doubt.is_some(), is_doubt);
+            assert!(!judgement.is_exact());
+            assert_eq!(judgement.doubt.unwrap().code, code);
         }
     }
 }

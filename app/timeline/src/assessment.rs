@@ -1,7 +1,7 @@
 //! Proves the whole log of an archive, for `gaps`, `verify data`, `keep` and retention, and records the result.
 
 use pitr_archive::coverage::{self, ProofScope};
-use pitr_archive::inventory::{Inventory, LastCheck, gaps};
+use pitr_archive::inventory::{Inventory, LastCheck, gaps, lost_metas, tail};
 use pitr_archive::snapshots::Snapshot;
 use pitr_archive::verdict::{Cause, Gap, Grade, Judgement, Origin};
 use pitr_failure::{Advice, Code, Exit, Failure};
@@ -17,7 +17,7 @@ use super::states::choice;
 use super::{Timeline, When, begin, doubts, snapshot_folders};
 use crate::states::{damage, losses, store};
 use crate::time_gate::Limit;
-use crate::{LogSource, tidb};
+use crate::{Consent, LogSource, RequestedTime, Trust, Warning, tidb};
 
 /// The result of [`assess`].
 pub struct Assessment {
@@ -27,6 +27,8 @@ pub struct Assessment {
     pub archive: ArchiveFacts,
     /// A warning that the log continues far beyond its checkpoint. Only [`find_gaps`] checks that.
     pub stale_checkpoint: Option<Advice>,
+    /// A warning that the verdict is that of an earlier time than the end of the log. Only [`find_gaps`] checks that.
+    pub unproven_tail: Option<Warning>,
     /// The objects in the folders of snapshots, on which all of this is based.
     pub listed: Vec<ObjectVersion>,
     /// The completeness of the log, whatever the state of the snapshots is.
@@ -85,7 +87,8 @@ pub async fn assess(
         .next()
         .unwrap_or(Origin::state(facts.log_start));
     let origins = [first, facts.judge(until).origin.unwrap_or(first)];
-    let mut completeness = Completeness::of(archive, proof, facts, origins).await?;
+    let strays = lost_metas::add(archive, &proof, facts, first).await?;
+    let mut completeness = Completeness::of(archive, proof, strays, facts, origins).await?;
     let log = completeness.verdict();
     let archive = ArchiveFacts::of(timeline, inventory);
     completeness.add_other_times(&archive, first);
@@ -95,6 +98,7 @@ pub async fn assess(
         completeness,
         archive,
         stale_checkpoint: None,
+        unproven_tail: None,
         listed,
         log,
     })
@@ -103,8 +107,21 @@ pub async fn assess(
 impl Assessment {
     /// The result of a restore to the assessed time, or to a newer snapshot at the end of the log.
     pub fn grade(&self) -> Grade {
-        if let Some(verdict) = &self.requested {
-            return verdict.grade;
+        self.verdict()
+            .map_or(Grade::Refused, |verdict| verdict.grade)
+    }
+
+    /// How that restore would end, if it is not refused.
+    pub fn trust(&self, timeline: &Timeline, consent: Consent) -> Trust {
+        let verdict = self
+            .verdict()
+            .unwrap_or_else(|| self.completeness.findings.clone());
+        Trust::of(verdict, Some(timeline.archive()), consent)
+    }
+
+    fn verdict(&self) -> Option<Judgement> {
+        if self.requested.is_some() {
+            return self.requested.clone();
         }
 
         let facts = &self.archive.inventory.facts;
@@ -114,7 +131,7 @@ impl Assessment {
         } else {
             until
         };
-        time.map_or(Grade::Refused, |time| facts.judge(time).grade)
+        time.map(|time| facts.judge(time))
     }
 
     /// The changes that bypassed the log before the assessed time, or that affect a restore to it.
@@ -234,6 +251,13 @@ pub async fn find_gaps(timeline: &Timeline, when: &When) -> Result<Assessment, F
         begin::resolve(archive, facts, when)?;
     }
     Limit::Checkpoint(&archive.info).check(asked)?;
+    if RequestedTime::of(when.point.as_ref()) == RequestedTime::Latest
+        && let Ok(Some(end)) = facts.latest()
+        && let Some(proven) = tail::proven_end(archive, facts, end).await?
+    {
+        assessed.requested = Some(facts.judge(proven));
+        assessed.unproven_tail = Some(Warning::UnprovenTail { proven, end });
+    }
     assessed.damaged_states = Box::pin(damaged_states(timeline)).await?;
     assessed.stale_checkpoint = doubts::stale_checkpoint(archive).await;
     if when.point.is_none() {
@@ -303,7 +327,8 @@ pub async fn refuse_gaps(
     let proof = coverage::examine(archive, scope, timeline.completeness_cache.as_deref()).await?;
     let mut facts = gaps::of_catalog(archive, EncodedRange::of_user_keys(keys));
     gaps::add_proof(&mut facts, &proof);
-    Completeness::of(archive, proof, &mut facts, [origin; 2])
+    // A meta that is only probably lost is no reason to refuse.
+    Completeness::of(archive, proof, Vec::new(), &facts, [origin; 2])
         .await?
         .require()
 }

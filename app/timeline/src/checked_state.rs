@@ -36,13 +36,11 @@ use super::states::{self, State};
 use super::tidb::{self, DdlReport};
 use super::volumes_read::VolumesRead;
 use super::{RequestedTime, Timeline, doubts, summary};
-use crate::Trust;
+use crate::{Consent, Trust};
 
 /// What the user of a state has to know.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Warning {
-    /// Another program seems to have rounded the requested TSO.
-    Rounded(String),
     /// A newer snapshot is damaged, so more of the log is read.
     AvoidedSnapshot(DamagedSnapshot),
     /// The given snapshot may have another history than the log, which the policy accepts.
@@ -57,6 +55,13 @@ pub enum Warning {
     Unlogged(UnloggedChange),
     /// The latest time that can be restored is much older than the log.
     StaleCheckpoint(Advice),
+    /// `latest` is the newest proven time, although the log continues.
+    UnprovenTail {
+        /// The time that is read.
+        proven: Ts,
+        /// The end of the log.
+        end: Ts,
+    },
     /// A long-term state has a JuiceFS volume, whose bucket may no longer have the contents of that time.
     OldContents,
 }
@@ -71,8 +76,13 @@ impl Warning {
 impl fmt::Display for Warning {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Warning::Rounded(text) => f.write_str(text),
             Warning::StaleCheckpoint(text) => f.write_str(text),
+            Warning::UnprovenTail { proven, end } => write!(
+                f,
+                "`latest` is {}, the newest proven time. The log continues without a proof until {}: to read that, specify `{end}` as the time, and `--accept-doubts`",
+                time::show(*proven).local,
+                time::show(*end).local
+            ),
             Warning::OldContents => f.write_str(CONTENTS_NOTICE),
             Warning::UnknownCompleteness(why) => write!(f, "completeness is unknown {why}"),
             Warning::Unlogged(change) => write!(
@@ -160,6 +170,8 @@ pub(super) struct Origin {
     pub begin: verdict::Origin,
     /// What the archive knows about the snapshot, if it has chosen that.
     pub snapshot: Option<Snapshot>,
+    pub consent: Consent,
+    pub checks_volumes: bool,
     /// Those that are not findings of the verdict.
     pub warnings: Vec<Warning>,
 }
@@ -228,14 +240,21 @@ impl CheckedState {
 
     /// Returns how far it can be trusted for a purpose, by everything that has been read so far.
     pub fn trust(&self, purpose: Purpose) -> Trust {
-        let at = self.restored;
+        self.trust_at(self.restored, purpose)
+    }
+
+    /// Like [`CheckedState::trust`], for a reader that delivers an earlier time from the same log.
+    pub fn trust_at(&self, at: Ts, purpose: Purpose) -> Trust {
         let (mut facts, begin) = match &self.origin {
             Some(origin) => (origin.facts.clone(), origin.begin),
             None => (Facts::default(), verdict::Origin::snapshot(at, at)),
         };
         facts.has_r_keys |= self.volumes.has_r_keys();
         let verdict = facts.for_purpose(purpose).judge_from(begin, at);
-        Trust::new(verdict, &self.plan, self.ddl())
+        let origin = self.origin.as_ref();
+        let archive = origin.map(|origin| origin.timeline.archive());
+        let consent = origin.map(|origin| origin.consent).unwrap_or_default();
+        Trust::of(verdict, archive, consent).with_plan(&self.plan, at, self.ddl())
     }
 
     /// The result of [`CheckedState::examine_ddl`]; `None` before that, and without TiDB.
@@ -447,7 +466,7 @@ impl CheckedState {
 
     fn refuse_replaced_volume(&self) -> Result<(), Failure> {
         let origin = self.origin.as_ref();
-        if origin.is_some_and(|origin| origin.facts.accepts_range_deletes) {
+        if origin.is_some_and(|origin| !origin.checks_volumes) {
             return Ok(());
         }
         self.volumes.refuse_replaced()

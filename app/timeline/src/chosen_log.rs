@@ -1,7 +1,7 @@
 //! What of a log a restore reads. Some small requests are enough to know it, however long the log is.
 
 use futures::future::OptionFuture;
-use pitr_archive::inventory::checkpoint;
+use pitr_archive::inventory::{checkpoint, tail};
 use pitr_archive::plan::{JudgedPlan, PlanError, WorkFiles};
 use pitr_archive::verdict::{Cause, Gap, Grade, Judgement};
 use pitr_archive::{Archive, Damage};
@@ -21,7 +21,7 @@ use super::plan::{LogState, RestorePlan};
 use super::snapshot_head::Head;
 use super::{
     Begin, CheckedState, Choice, KeySelection, LogSource, Policy, RequestedTime, VolumeRename,
-    Warning, When, base, begin, doubts, rounded,
+    Warning, When, base, begin, doubts,
 };
 
 const PAST_CHECKPOINT: &str = "the newest checkpoint is missing, so the log is read as far as its metadata proves it. Later changes may be lost";
@@ -111,14 +111,20 @@ impl ChosenLog {
             ),
         };
         let is_latest = RequestedTime::of(when.point.as_ref()) == RequestedTime::Latest;
-        let (watch, stale, rounded, start) = tokio::join!(
+        let (watch, stale, start) = tokio::join!(
             Watch::of(archive),
             OptionFuture::from(is_latest.then(|| doubts::stale_checkpoint(archive))),
-            rounded::warning(archive, when.point.as_ref()),
             begin::choose(timeline, &ranges, when, &policy.begin),
         );
         let watch = watch?;
         let mut start = watch.explained(start).await?;
+        let mut unproven_tail = None;
+        if is_latest
+            && let Some(proven) = tail::proven_end(archive, &start.facts, start.restored).await?
+        {
+            let end = std::mem::replace(&mut start.restored, proven);
+            unproven_tail = Some(Warning::UnprovenTail { proven, end });
+        }
         let is_narrowed = ranges != logged;
         let base = match &start.base {
             Some(whole) => {
@@ -145,9 +151,7 @@ impl ChosenLog {
             long_term
                 .filter(|state| state.has_volumes)
                 .map(|_| Warning::OldContents),
-            rounded
-                .filter(|_| long_term.is_none())
-                .map(Warning::Rounded),
+            unproven_tail,
             start.avoided.map(Warning::AvoidedSnapshot),
             changes_only.then(|| Warning::ChangesOnly(archive.info.log_min())),
             is_extended.then(|| Warning::StaleCheckpoint(PAST_CHECKPOINT.into())),
@@ -182,6 +186,8 @@ impl ChosenLog {
                 facts: start.facts,
                 begin: start.origin,
                 snapshot: start.snapshot,
+                consent: policy.consent(),
+                checks_volumes: policy.checks_volumes(),
                 warnings: warnings.into_iter().flatten().collect(),
             },
             source: source.clone(),
@@ -330,7 +336,7 @@ impl ChosenLog {
 
     async fn plan(&mut self, planned: Option<JudgedPlan>) -> Result<(Plan, LogState), Failure> {
         let archive = self.archive();
-        let mut judged = match planned {
+        let judged = match planned {
             Some(judged) => judged,
             None => {
                 let (facts, files) = (self.origin.facts.clone(), self.work_files());
@@ -344,8 +350,9 @@ impl ChosenLog {
             }
         };
         let origins = [self.origin.begin; 2];
+        let strays = judged.logs_without_meta;
         let completeness =
-            Completeness::of(archive, judged.proof, &mut judged.facts, origins).await?;
+            Completeness::of(archive, judged.proof, strays, &judged.facts, origins).await?;
         self.origin.facts = judged.facts;
         let log = LogState {
             changes_only: self.changes_only,

@@ -45,7 +45,7 @@ pub mod repair;
 mod request;
 mod request_rate;
 pub mod restore_time;
-mod rounded;
+pub mod rounded;
 pub mod running;
 pub mod snapshot_folders;
 pub mod states;
@@ -81,7 +81,7 @@ pub use self::listing_cache::ListingCache;
 pub use self::request::{
     Begin, KeySelection, LogSource, Policy, RequestedTime, VolumeRename, When,
 };
-pub use self::trust::Trust;
+pub use self::trust::{Consent, Trust};
 pub use pitr_archive::verdict::Purpose;
 
 /// See the module. Clones share the damage that they find.

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::br::TableBase;
 use super::chosen_log::ChosenLog;
 use super::states::choice;
-use super::{CheckedState, Timeline};
+use super::{CheckedState, Consent, Timeline};
 
 /// A point in time as it was given. The default is the latest one that can be restored.
 #[derive(Clone, Debug, Default)]
@@ -161,8 +161,28 @@ pub struct Policy {
     pub accept_gaps: bool,
     /// Read although the files of a destroyed JuiceFS volume come back among those of its successor.
     pub accept_destroyed: bool,
+    /// Succeed although the data is unproven. See [`Trust`](crate::Trust).
+    pub accept_doubts: bool,
+    /// The reader cannot mix up the files of two JuiceFS volumes, so a replaced one is not refused. This accepts no loss.
+    pub ignores_volumes: bool,
     /// Why the given snapshot may have another history than the log, if the user has accepted that.
     pub snapshot_doubt: Option<String>,
+}
+
+impl Policy {
+    /// The risks that its user has accepted.
+    pub fn consent(&self) -> Consent {
+        Consent {
+            gaps: self.accept_gaps,
+            range_deletes: self.accept_destroyed,
+            doubts: self.accept_doubts,
+        }
+    }
+
+    /// Whether a JuiceFS volume that was destroyed and formatted again is refused.
+    pub fn checks_volumes(&self) -> bool {
+        !self.accept_destroyed && !self.ignores_volumes
+    }
 }
 
 /// A timeline with the arguments of [`Timeline::at`].
@@ -257,6 +277,8 @@ impl LogSource {
         }
         let policy = Policy {
             accept_destroyed: self.policy.accept_destroyed,
+            accept_doubts: self.policy.accept_doubts,
+            ignores_volumes: self.policy.ignores_volumes,
             ..Policy::default()
         };
         let (when, predecessor) = (When::at(failed.restored), failed.into_predecessor());

@@ -3,10 +3,11 @@
 
 use std::collections::BTreeSet;
 
-use pitr_archive::Archive;
 use pitr_archive::inspect::{Span, commits};
+use pitr_archive::{Archive, Env};
+use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
-use pitr_foundation::time::Point;
+use pitr_storage::SharedStorage;
 
 /// Distance between neighbouring doubles of the size of a TSO, from 1994 to 2039.
 const DOUBLE_STEP: u64 = 64;
@@ -14,23 +15,35 @@ const DOUBLE_STEP: u64 = 64;
 const SPREADSHEET_STEP: u64 = 1000;
 /// Slices in which nearby commits are looked for: some seconds of reading.
 const MAX_SLICES: usize = 1000;
-/// Commits that a warning names.
+/// Commits that a refusal names.
 const MAX_NAMED: usize = 3;
 
-/// What to know before the archive is restored to `point`, if that is a TSO which looks rounded and something was
-/// committed so close to it that the difference matters.
-pub async fn warning(archive: &Archive, point: Option<&Point>) -> Option<String> {
-    let Some(Point::Tso(ts)) = point else {
-        return None;
+/// Fails if a TSO that the user has typed looks rounded, and something was committed so close to it that the difference matters.
+pub async fn refuse(storage: &SharedStorage, env: &Env, ts: Ts) -> Result<(), Failure> {
+    let Some(step) = rounding_step(ts) else {
+        return Ok(());
     };
-    let step = rounding_step(*ts)?;
     let span = Span {
         from: Ts::new(ts.get().saturating_sub(step)),
         to: Ts::new(ts.get().saturating_add(step)),
     };
-    let found = commits(archive.storage(), archive.env(), span, MAX_SLICES).await;
-    // A storage that fails ends the restore anyway.
-    text(*ts, found.unwrap_or_default())
+    let archive = Archive::open(storage.clone(), env.clone()).await?;
+    if is_recorded(&archive, ts) {
+        return Ok(());
+    }
+    let nearby = commits(storage, env, span, MAX_SLICES)
+        .await
+        .unwrap_or_default();
+    refusal(ts, nearby).map_or(Ok(()), |refusal| Err(refusal.at(storage.uri())))
+}
+
+/// Whether the archive itself names exactly this time, which is then where the user has it from.
+fn is_recorded(archive: &Archive, ts: Ts) -> bool {
+    let (info, catalog) = (&archive.info, archive.catalog());
+    info.log_max == Some(ts)
+        || info.log_min() == ts
+        || catalog.seals.until == ts
+        || catalog.snapshots.iter().any(|snapshot| snapshot.at == ts)
 }
 
 /// How far the TSO may be from the true one if it was rounded; `None` if it does not look so.
@@ -52,33 +65,31 @@ fn rounding_step(ts: Ts) -> Option<u64> {
     }
 }
 
-/// `nearby`: `None` if there was too much to read.
-fn text(ts: Ts, nearby: Option<BTreeSet<Ts>>) -> Option<String> {
+/// `nearby`: `None` if the commits could not be read.
+fn refusal(ts: Ts, nearby: Option<BTreeSet<Ts>>) -> Option<Failure> {
+    let mut exact = "add `--accept-doubts`".to_owned();
     let found = match nearby {
-        None => {
-            "Commits close to it were not checked, because that would take too long.".to_owned()
-        }
-        Some(nearby) if nearby.is_empty() => return None,
+        None => "commits close to it could not be checked".to_owned(),
+        // This is what commands print as the time before an accident, and it includes none of these commits.
+        Some(nearby) if nearby.first().is_none_or(|first| *first == ts.next()) => return None,
         Some(nearby) => {
-            let (restored, left_out): (Vec<_>, Vec<_>) =
-                nearby.into_iter().partition(|commit| *commit <= ts);
-            let restored = (!restored.is_empty())
-                .then(|| format!("Committed just before, and restored: {}.", list(&restored)));
-            let left_out = (!left_out.is_empty()).then(|| {
-                format!(
-                    "Committed just after, and not restored: {}.",
-                    list(&left_out)
-                )
-            });
-            let found: Vec<_> = restored.into_iter().chain(left_out).collect();
-            found.join(" ")
+            // The neighbors of a rounded number are odd, so they never look rounded.
+            if !nearby.contains(&ts.next()) {
+                exact = format!("specify `{}`, which has the same data", ts.next());
+            } else if !nearby.contains(&ts) {
+                exact = format!("specify `{}`, which has the same data", ts.prev());
+            }
+            format!(
+                "transactions were committed at {}",
+                list(&Vec::from_iter(nearby))
+            )
         }
     };
-    Some(format!(
-        "the TSO {} looks rounded: JavaScript, jq 1.6 and spreadsheets change the last digits. {found} To undo a commit, \
-         restore to its TSO minus 1; JSON documents have each TSO as text too, in fields that end with `_str`",
-        ts.get()
-    ))
+    let what = format!("the TSO {ts} looks rounded, and {found}");
+    Some(Failure::new(Code::BadTime, what).action(format!(
+        "JavaScript, jq 1.6 and spreadsheets change the last digits: take the TSO from a JSON field that ends with `_str`. To undo a \
+         commit, specify its TSO minus 1. If this TSO is exact, {exact}"
+    )))
 }
 
 fn list(commits: &[Ts]) -> String {
@@ -117,18 +128,35 @@ mod tests {
     }
 
     #[test]
-    fn the_warning_tells_what_is_restored_from_what_is_not() {
+    fn a_rounded_tso_is_refused_only_where_its_last_digits_matter() {
         let ts = Ts::new(470_630_700_887_572_500);
-        assert_eq!(text(ts, Some(BTreeSet::new())), None);
-        let nearby = |commits: &[u64]| {
+        let beside = |commits: &[u64]| {
             let commits = commits.iter().map(|last| Ts::new(ts.get() - 500 + last));
-            text(ts, Some(commits.collect())).unwrap()
+            refusal(ts, Some(commits.collect()))
         };
-        let both = nearby(&[481, 500, 503]);
-        assert!(both.contains("and restored: 470630700887572481, 470630700887572500."));
-        assert!(both.contains("not restored: 470630700887572503."));
-        assert!(nearby(&[1, 2, 3, 4, 5]).contains("470630700887572003 and 2 more."));
-        assert!(!nearby(&[501]).contains("and restored"));
-        assert!(text(ts, None).unwrap().contains("were not checked"));
+        assert_eq!(beside(&[]), None);
+        assert_eq!(beside(&[501, 503]), None);
+
+        for (commits, advice) in [
+            (&[481][..], "specify `470630700887572501`"),
+            (&[503], "specify `470630700887572501`"),
+            (&[481, 501], "specify `470630700887572499`"),
+            (&[500, 501], "add `--accept-doubts`"),
+        ] {
+            let refused = beside(commits).unwrap();
+            assert!(refused.action.contains(advice), "{commits:?}: {refused}");
+        }
+        assert!(
+            beside(&[1, 2, 3, 4, 5])
+                .unwrap()
+                .what
+                .ends_with("470630700887572003 and 2 more")
+        );
+        assert!(
+            refusal(ts, None)
+                .unwrap()
+                .what
+                .contains("could not be checked")
+        );
     }
 }

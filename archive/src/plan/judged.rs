@@ -7,7 +7,7 @@ use super::error::PlanError;
 use super::model::{Plan, Window};
 use super::unproven::{plan_with_scope, readable};
 use crate::coverage::{self, ProofScope};
-use crate::inventory::gaps;
+use crate::inventory::{gaps, lost_metas};
 use crate::open::Archive;
 use crate::verdict::{Facts, Grade, Origin, Verdict};
 
@@ -22,6 +22,8 @@ pub struct JudgedPlan {
     pub verdict: Verdict,
     /// The input of the verdict, including the proof.
     pub facts: Facts,
+    /// Log files of an unproven time that no meta refers to.
+    pub logs_without_meta: Vec<String>,
 }
 
 impl JudgedPlan {
@@ -94,7 +96,10 @@ impl JudgedPlan {
         }
         facts.supersede_damage();
         gaps::add_proof(&mut facts, &proof);
+        let logs_without_meta =
+            Box::pin(lost_metas::add(archive, &proof, &mut facts, origin)).await?;
         Ok(JudgedPlan {
+            logs_without_meta,
             verdict: facts.from_origin(origin, plan.restored),
             plan,
             proof,

@@ -15,8 +15,8 @@ pub enum Purpose {
     /// All keys and values.
     #[default]
     Keys,
-    /// The rows of TiDB's tables, which DDL jobs write in transactions. An ingest is attributed to an index if it overlaps one of these
-    /// jobs, because the stores do not report its keys.
+    /// The rows of TiDB's tables, which DDL jobs write in transactions. An ingest that overlaps one of these jobs is probably that of
+    /// an index, but the stores do not report its keys, so it leaves the rows unproven.
     Rows(Vec<(Ts, Ts)>),
     /// TiDB's catalog, which neither range deletes nor ingests change.
     Schema,
@@ -39,7 +39,10 @@ impl Purpose {
         let is_irrelevant = match self {
             Purpose::Keys => false,
             _ if matches!(cause, Cause::Ddl(_)) => true,
-            Purpose::Rows(index_builds) => is_of_schema || gap.is_ingest_of(index_builds),
+            Purpose::Rows(index_builds) if gap.is_ingest_of(index_builds) => {
+                return grade.min(Grade::Unproven);
+            }
+            Purpose::Rows(_) => is_of_schema,
             Purpose::Schema => matches!(cause, Cause::Unlogged(_)),
             Purpose::Br {
                 has_rewrites_since, ..

@@ -45,6 +45,9 @@ pub struct Args {
     /// Export an encrypted snapshot in plaintext. Otherwise, `--crypter.method` and `--crypter.key-file` must specify a key for the copy.
     #[arg(long, conflicts_with = "snapshot_method", hide_short_help = true)]
     decrypt: bool,
+    /// Exit with 0 although the snapshot is unproven.
+    #[arg(long, hide_short_help = true)]
+    accept_doubts: bool,
     #[command(flatten)]
     room: RoomArgs,
     #[command(flatten)]
@@ -70,6 +73,7 @@ pub async fn run(args: Args) -> Outcome {
             None if args.decrypt => ExportEncryption::Plaintext,
             None => ExportEncryption::Unspecified,
         },
+        accept_doubts: args.accept_doubts,
         temp_dir: args.room.temp_dir(),
         env: archive.env().clone(),
     };
@@ -81,7 +85,7 @@ pub async fn run(args: Args) -> Outcome {
     };
     let exported = progress::drawn(export.run(&copied), progress::bytes(), draw).await?;
     args.output.show(&exported, || text(&exported))?;
-    Ok(Exit::Ok)
+    exported.doubt.map_or(Ok(Exit::Ok), Err)
 }
 
 fn text(exported: &ExportedSnapshot) -> String {

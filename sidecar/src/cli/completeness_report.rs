@@ -20,6 +20,8 @@ pub(super) struct CompletenessReport {
     completeness: Verdict,
     /// The result of a restore to `until`, or to a newer snapshot at the end of the log. Unlike `completeness`, it includes changes that no log contains.
     verdict: Grade,
+    /// Whether `verdict` is `exact`.
+    verified: bool,
     /// Begin of the log, or where it was truncated; null if no object says it.
     start: Option<time::Shown>,
     /// Up to where it was looked.
@@ -94,6 +96,7 @@ impl CompletenessReport {
             archive: log.archive.clone(),
             completeness: log.verdict(),
             verdict: assessment.grade(),
+            verified: assessment.grade() == Grade::Exact,
             start: log.start.map(time::show),
             until: time::show(log.until),
             complete_until: time::show(log.complete_until),
@@ -141,6 +144,7 @@ fn warnings(assessment: &Assessment) -> Vec<String> {
         warnings.push(format!("{}; {end}", doubts::describe(gap)));
     }
     warnings.extend(assessment.stale_checkpoint.as_deref().map(str::to_owned));
+    warnings.extend(assessment.unproven_tail.iter().map(ToString::to_string));
     warnings
 }
 

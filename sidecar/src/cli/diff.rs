@@ -179,6 +179,8 @@ pub(super) struct Total {
     keys: BTreeMap<ShownChange, u64>,
     /// Files and folders, by type of change.
     files: BTreeMap<ShownChange, u64>,
+    /// Whether the data is proven to be exact.
+    verified: bool,
 }
 
 /// The last point in time at which a folder was complete.
@@ -202,6 +204,8 @@ pub(super) struct DeletedFolder {
     deleted: u64,
     /// Other deletions in the same period, oldest first; at most the 9 that look most like an accident.
     other_candidates: Vec<Candidate>,
+    /// Whether the data is proven to be exact.
+    verified: bool,
     #[serde(skip)]
     archive: String,
 }
@@ -307,6 +311,10 @@ pub async fn run(args: Args) -> Outcome {
         }
         None => show(&args, &differences, &mut out).await?,
     }
+    differences.comparison().require_trust()?;
+    let end = differences.moments()[1];
+    args.present
+        .require_reached(end, args.past.accepts_doubts())?;
     Ok(Exit::Ok)
 }
 
@@ -329,6 +337,7 @@ async fn show(args: &Args, differences: &Differences, out: &mut Lines) -> Result
         to,
         keys: BTreeMap::new(),
         files: BTreeMap::new(),
+        verified: false,
     };
     let detail = match (args.by_key, args.ranges.volumes.is_empty()) {
         (true, _) => Detail::Keys,
@@ -364,6 +373,7 @@ async fn show(args: &Args, differences: &Differences, out: &mut Lines) -> Result
         print_sorted(&mut files, out)
     };
     differences.while_read(reading).await?;
+    total.verified = differences.comparison().is_exact();
     out.print(&Line::Total(total))
 }
 
@@ -435,6 +445,8 @@ async fn find_deleted(
         was_renamed: found.removal == Some(Removal::Renamed),
         deleted: found.deleted_names(),
         other_candidates: others.iter().map(Candidate::from).collect(),
+        verified: differences.comparison().is_exact()
+            && args.present.is_reached(differences.moments()[1]),
         archive: differences.data().plan().slices.uri.clone(),
         volume,
         path: path.to_string(),

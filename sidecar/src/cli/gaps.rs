@@ -2,8 +2,8 @@
 
 use pitr_archive::Env;
 use pitr_daemon::storage;
-use pitr_failure::{Exit, NextCommand};
-use pitr_timeline::{When, assessment};
+use pitr_failure::{Code, Exit, NextCommand};
+use pitr_timeline::{Consent, When, assessment};
 
 use super::args::{OutputArgs, StorageArgs, point_at};
 use super::completeness_report::{self, CompletenessReport};
@@ -31,6 +31,9 @@ pub struct Args {
         allow_hyphen_values = true
     )]
     at: Option<String>,
+    /// Exit with 0 although the point in time is unproven, as in a log that only BR has run.
+    #[arg(long, hide_short_help = true)]
+    accept_doubts: bool,
     #[command(flatten)]
     output: OutputArgs,
 }
@@ -55,5 +58,17 @@ pub async fn run(args: Args) -> Outcome {
             output::advice(NextCommand::archive_repair())
         ));
     }
-    found.completeness.require().map(|()| Exit::Ok)
+    found.completeness.require()?;
+    let consent = Consent {
+        doubts: args.accept_doubts,
+        ..Consent::default()
+    };
+    found.trust(&timeline, consent).require().map_err(|failure| {
+        let failure = failure.effect("a restore to this point in time would exit with 23");
+        match failure.code {
+            Code::Unproven => failure.action("choose an earlier time or one after the next snapshot, or accept this one with `--accept-doubts`"),
+            _ => failure.action("choose an earlier time, or one after the next snapshot"),
+        }
+    })?;
+    Ok(Exit::Ok)
 }

@@ -6,7 +6,7 @@ use pitr_failure::{Code, Exit, Failure};
 use pitr_foundation::time;
 use pitr_operations::past::{Access, PastData};
 use pitr_restore_worker::restore::Versions;
-use pitr_timeline::KeySelection;
+use pitr_timeline::{KeySelection, Purpose};
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -49,6 +49,8 @@ pub(super) struct Report {
     /// The value at that time.
     #[serde(flatten)]
     version: Version,
+    /// Whether the data is proven to be exact.
+    verified: bool,
 }
 
 /// Runs the verb.
@@ -70,6 +72,7 @@ pub async fn run(args: Args) -> Outcome {
     let found = data.while_read(data.get(&key, at)).await?;
     bar.finish_and_clear();
     output::warn_of(&data.plan().warnings());
+    let trust = data.plan().trust(Purpose::Keys);
     let version = match found {
         Some(found) if found.value.is_some() => Version::from(found),
         _ => {
@@ -79,20 +82,21 @@ pub async fn run(args: Args) -> Outcome {
                 time::line(at)
             );
             let failure = Failure::new(Code::KeyHadNoValue, what).at(&data.plan().slices.uri);
-            return Err(archive::key::with_spelling_hint(failure, &args.key));
+            return Err(trust.absence(archive::key::with_spelling_hint(failure, &args.key)));
         }
     };
     let value = version.bytes.clone().unwrap_or_default();
     if args.raw {
         output::written(io::stdout().lock().write_all(&value));
-        return Ok(Exit::Ok);
+        return trust.require().map(|()| Exit::Ok);
     }
     let report = Report {
         key: hex::encode(&key),
         at: time::show(at),
         version,
+        verified: trust.is_exact(),
     };
     args.output
         .show(&report, || archive::key::readable(&value))?;
-    Ok(Exit::Ok)
+    trust.require().map(|()| Exit::Ok)
 }

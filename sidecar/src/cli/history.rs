@@ -4,12 +4,13 @@ use std::fmt;
 
 use pitr_failure::{Code, Exit, Failure, advice, command};
 use pitr_operations::past;
+use schemars::JsonSchema;
+use serde::Serialize;
 
 use super::args::OutputArgs;
 use super::output::Lines;
 use super::past_args::PastArgs;
-pub(super) use super::versions::Version;
-use super::versions::parse_key;
+use super::versions::{self, parse_key};
 use super::{Outcome, archive, output};
 
 const EXAMPLES: &str = "\
@@ -38,15 +39,24 @@ pub struct Args {
     output: OutputArgs,
 }
 
+/// One version of a key. With `--json` there is one document per line.
+#[derive(Debug, Serialize, JsonSchema)]
+pub(super) struct Version {
+    #[serde(flatten)]
+    version: versions::Version,
+    /// Whether the log is proven to have every version.
+    verified: bool,
+}
+
 impl fmt::Display for Version {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Version { committed, .. } = self;
+        let committed = &self.version.committed;
         write!(
             f,
             "{} {}  {}",
             committed.tso,
             committed.local,
-            self.readable()
+            self.version.readable()
         )
     }
 }
@@ -72,13 +82,18 @@ pub async fn run(args: Args) -> Outcome {
         && !output::is_refused()
         && let Some(versions) = history.next().await?
     {
+        let verified = history.trust().is_exact();
         let most = usize::try_from(limit - shown).unwrap_or(usize::MAX);
         for found in versions.into_iter().take(most) {
-            out.print(&Version::from(found))?;
+            out.print(&Version {
+                version: found.into(),
+                verified,
+            })?;
             shown += 1;
         }
         out.flush();
     }
+    let trust = history.trust();
     if shown == 0 && limit > 0 {
         let what = "the archive has no version of the key";
         let failure = Failure::new(Code::KeyHadNoValue, what).at(uri);
@@ -88,7 +103,7 @@ pub async fn run(args: Args) -> Outcome {
                 command!["volumes history", "PATH", Archive]
             ]));
         }
-        return Err(archive::key::with_spelling_hint(failure, &args.key));
+        return Err(trust.absence(archive::key::with_spelling_hint(failure, &args.key)));
     }
-    Ok(Exit::Ok)
+    trust.require().map(|()| Exit::Ok)
 }

@@ -196,7 +196,7 @@ pub fn failure(failure: &Failure, as_json: bool) {
         action: without_secrets(&advice(&failure.action)).into(),
         ..failure.clone()
     };
-    result_file::keep(&failure.document());
+    result_file::keep_failure(&failure);
     match as_json {
         // A struct of texts and numbers always has a JSON form.
         true => say(&serde_json::to_string(&failure.document()).unwrap_or_default()),

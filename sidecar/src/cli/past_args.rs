@@ -11,7 +11,7 @@ use pitr_foundation::time::Point;
 use pitr_operations::past::{Access, Options};
 use pitr_restore_worker::Env;
 use pitr_timeline::br::BrArchive;
-use pitr_timeline::{Begin, LogSource, Policy, When};
+use pitr_timeline::{Begin, LogSource, Policy, When, rounded};
 
 use super::args::{StorageArgs, or_name_at, point_at, start_point};
 use super::key_args::{KeyArgs, SnapshotKeyArgs};
@@ -39,6 +39,10 @@ pub(super) struct PastArgs {
     /// Continue even if a JuiceFS volume was destroyed and formatted again in that period. Files of both volumes appear.
     #[arg(long, hide_short_help = true)]
     accept_destroyed: bool,
+    /// Exit with 0 although the data is unproven, as in a log that only BR has run. Commands that serve or change live data need this for
+    /// any time that is not exact.
+    #[arg(long, hide_short_help = true)]
+    accept_doubts: bool,
     #[command(flatten)]
     keys: KeyArgs,
     #[command(flatten)]
@@ -64,6 +68,25 @@ pub(super) struct PastArgs {
     memory: ByteSize,
 }
 
+/// Fails if the user has typed a TSO that another program seems to have rounded. `archive` has its keys attached.
+pub(super) async fn refuse_rounded(
+    archive: &StorageUrl,
+    text: Option<&str>,
+    accepts_doubts: bool,
+) -> Result<(), Failure> {
+    match text.map(Point::parse) {
+        Some(Ok(Point::Tso(ts))) if !accepts_doubts => {
+            Box::pin(rounded::refuse(
+                &archive.open_existing()?,
+                &Env::default(),
+                ts,
+            ))
+            .await
+        }
+        _ => Ok(()),
+    }
+}
+
 impl PastArgs {
     /// The archive.
     pub fn url(&self) -> StorageUrl {
@@ -72,12 +95,26 @@ impl PastArgs {
 
     /// Reads a point in time, or a name in the archive.
     pub async fn point(&self, text: Option<&str>) -> Result<Option<Point>, Failure> {
-        point_at(&self.storage.storage, text).await
+        let point = point_at(&self.storage.storage, text).await?;
+        self.refuse_rounded(text).await?;
+        Ok(point)
     }
 
     /// The same for the start of an interval.
     pub async fn start_point(&self, text: &str) -> Result<Point, Failure> {
-        or_name_at(start_point(text), text, &self.storage.storage).await
+        let point = or_name_at(start_point(text), text, &self.storage.storage).await?;
+        self.refuse_rounded(Some(text)).await?;
+        Ok(point)
+    }
+
+    async fn refuse_rounded(&self, text: Option<&str>) -> Result<(), Failure> {
+        let archive = self.keys.attach_to(&self.storage.storage)?;
+        refuse_rounded(&archive, text, self.accept_doubts).await
+    }
+
+    /// Whether `--accept-doubts` was given.
+    pub fn accepts_doubts(&self) -> bool {
+        self.accept_doubts
     }
 
     /// The log up to a moment; up to its end if `None`.
@@ -98,6 +135,8 @@ impl PastArgs {
                 begin: Begin::of(base, self.log_only),
                 accept_gaps: self.accept_gaps,
                 accept_destroyed: self.accept_destroyed,
+                accept_doubts: self.accept_doubts,
+                ignores_volumes: false,
                 snapshot_doubt,
             },
             ..LogSource::at(timeline, When::given(at))
@@ -129,6 +168,7 @@ impl PastArgs {
         let mut opened = BrArchive::of_log(timeline, location.as_ref(), key.as_ref()).await?;
         if let Some(opened) = &mut opened {
             opened.accept_gaps = self.accept_gaps;
+            opened.accept_doubts = self.accept_doubts;
         }
         Ok(opened)
     }

@@ -38,6 +38,9 @@ pub(super) struct PresentArgs {
     limit: WaitArgs,
     #[arg(skip)]
     awaited: OnceLock<Ts>,
+    /// Why the wait has failed.
+    #[arg(skip)]
+    behind: OnceLock<Failure>,
 }
 
 impl PresentArgs {
@@ -96,6 +99,7 @@ impl PresentArgs {
         match self.wait(&present, at).await {
             Err(failure) if failure.code == Code::ArchiveBehind => {
                 output::warn_of([format!("{}. The last changes may be missing", failure.what)]);
+                self.behind.get_or_init(|| failure);
             }
             waited => {
                 waited?;
@@ -108,6 +112,28 @@ impl PresentArgs {
     /// Returns the time that a successful wait was for. The archive may end minutes later.
     pub fn awaited(&self) -> Option<Ts> {
         self.awaited.get().copied()
+    }
+
+    /// Returns whether data that was read up to `end` has all changes that the command has waited for.
+    pub fn is_reached(&self, end: Ts) -> bool {
+        self.require_reached(end, false).is_ok()
+    }
+
+    /// Returns the outcome of a command that has delivered data up to `end`: without the last changes, that is unproven.
+    pub fn require_reached(&self, end: Ts, accepts_doubts: bool) -> Result<(), Failure> {
+        let what = match (self.behind.get(), self.awaited()) {
+            _ if accepts_doubts => return Ok(()),
+            (Some(behind), _) => behind.what.clone(),
+            (None, Some(awaited)) if end < awaited => {
+                format!("the archive is proven only up to {}", time::line(end))
+            }
+            (None, _) => return Ok(()),
+        };
+        Err(
+            Failure::new(Code::Unproven, format!("the last changes may be missing: {what}"))
+                .effect("the result describes the end of the archive, not the present")
+                .action("if the log is running, run the command again. Otherwise specify `latest` as the time, or add `--accept-doubts`"),
+        )
     }
 
     /// [`PresentArgs::wait_or_warn`] for a source. Its relative times still count back from the call.

@@ -34,8 +34,10 @@ use serde::Serialize;
 use super::args::{OutputArgs, PdArgs, StorageArgs, point_at};
 use super::interrupt::Interrupt;
 use super::key_args::{KeyArgs, SnapshotKeyArgs};
+use super::past_args::refuse_rounded;
 use super::reading::reading_until;
 use super::restore_abort::{self, Aborted};
+use super::restore_checks::finish_restore;
 use super::restore_display::{self, Lines};
 use super::{Outcome, output, progress};
 
@@ -89,6 +91,9 @@ pub struct Args {
     /// Restore even if a JuiceFS volume was destroyed and formatted again in that period. Files of both volumes are restored.
     #[arg(long, hide_short_help = true)]
     accept_destroyed: bool,
+    /// Exit with 0 although the point in time is unproven, as in a log that only BR has run. The result is still not `verified`.
+    #[arg(long, hide_short_help = true)]
+    accept_doubts: bool,
     /// Print the plan without writing anything.
     #[arg(long)]
     dry_run: bool,
@@ -155,8 +160,8 @@ pub(super) struct WriteArgs {
     /// Maximum rate at which data is sent to each store: MiB per second, or a size such as `500KiB`. 0 means no limit.
     #[arg(long, value_name = "RATE", value_parser = super::args::rate, default_value_t = 0)]
     ratelimit: u64,
-    /// Keep the ID counters of restored JuiceFS volumes, so that new objects in the bucket get the same names as those of the original
-    /// volume. Use only if the original is permanently lost.
+    /// Leave restored JuiceFS volumes as they were: they can delete contents, and their new objects get the same names as those of the
+    /// original volume. Use only if the original is permanently lost.
     #[arg(long, hide_short_help = true)]
     keep_counters: bool,
     /// Send snapshot files to the stores. By default, the stores download them if they can reach the storage at the same URL, using the
@@ -270,7 +275,7 @@ async fn restore(args: Args, stop: StopSignal) -> Outcome {
         return print_directory(&args, restored, may_be_clone);
     }
     let began = Instant::now();
-    let restored = loop {
+    let mut restored = loop {
         let job = Job {
             source: Source::Log(Box::new(source.clone())),
             target: target_of(&args.pd)?,
@@ -291,10 +296,12 @@ async fn restore(args: Args, stop: StopSignal) -> Outcome {
             restored => break restored?,
         }
     };
+    let temp_dir = options.temp_dir;
+    finish_restore(&mut restored, &args.pd, temp_dir, args.accept_doubts, &stop).await;
     if let Some(report) = restored.log_report() {
         print(&args, &restored, report)?;
     }
-    if restored.problem.is_none() && args.volume.is_none() {
+    if is_only_unproven(restored.problem.as_ref()) && args.volume.is_none() {
         super::protection_advice::print("restored", &args.pd).await;
     }
     restore_display::end(restored)
@@ -316,6 +323,7 @@ impl Args {
         };
         let env = Env::system(MemoryBudget::new(self.memory.get()));
         let archive = self.keys.attach_to(&self.storage.storage)?;
+        refuse_rounded(&archive, self.at.as_deref(), self.accept_doubts).await?;
         let mut timeline = storage::timeline(&archive, env, options.temp_dir.clone()).await?;
         let now = match point {
             Some(Point::Ago(_)) => now_or_local(&self.pd.endpoints(), &self.pd.security()?).await,
@@ -342,6 +350,8 @@ impl Args {
                 begin: Begin::of(base, self.log_only),
                 accept_gaps: self.accept_gaps,
                 accept_destroyed: self.accept_destroyed,
+                accept_doubts: self.accept_doubts,
+                ignores_volumes: false,
                 snapshot_doubt,
             },
         };
@@ -517,7 +527,7 @@ fn ddl_warning(ddl: Option<&DdlReport>) -> Option<String> {
     Some(failure.one_line())
 }
 
-const IN_DOUBT: &str = "against the archive, whose completeness is unknown: see the warning";
+const IN_DOUBT: &str = "no, it matches the archive, but this point in time is unproven";
 const MAY_BE_CLONE: &str = "no, the snapshot may be that of a clone";
 
 /// The result of a restore. `--verbose` adds the scan digest.
@@ -542,12 +552,13 @@ pub(super) fn with_method(answer: &str, is_verified: bool, method: Method) -> St
 
 fn print_directory(args: &Args, restored: RestoredDirectory, may_be_clone: bool) -> Outcome {
     let ddl = ddl_warning(restored.tidb.as_ref());
-    let verified = match (restored.verified, restored.has_doubts) {
-        (true, false) => "yes",
-        (true, true) => IN_DOUBT,
-        (false, _) if may_be_clone => MAY_BE_CLONE,
-        (false, _) if ddl.is_some() => "no, see the warnings",
-        (false, _) => "no, changes are missing from the archive",
+    let problem = restored.problem.clone();
+    let verified = match &problem {
+        _ if restored.verified => "yes",
+        _ if is_only_unproven(problem.as_ref()) => IN_DOUBT,
+        _ if may_be_clone => MAY_BE_CLONE,
+        _ if ddl.is_some() => "no, see the warnings",
+        _ => "no, changes are missing from the archive",
     };
     let digest = args.output.verbose.then_some(restored.scan_digest.as_str());
     let text = format!(
@@ -558,11 +569,22 @@ fn print_directory(args: &Args, restored: RestoredDirectory, may_be_clone: bool)
         result_text(&restored.restored, restored.keys, digest, verified),
         repair_text(restored.tidb.as_ref())
     );
-    let (is_whole, warnings) = (restored.verified, restored.warnings.clone());
+    let warnings = restored.warnings.clone();
     args.output.show(&Printed::Directory(restored), || text)?;
     output::warn_of(&warnings);
-    output::warn_of(ddl);
-    Ok(if is_whole { Exit::Ok } else { Exit::Unverified })
+    // Only one failure is printed.
+    if problem
+        .as_ref()
+        .is_some_and(|problem| problem.code != Code::TidbNotVerified)
+    {
+        output::warn_of(ddl);
+    }
+    problem.map_or(Ok(Exit::Ok), Err)
+}
+
+/// Whether a restore that is not verified lacks nothing but a proof.
+fn is_only_unproven(problem: Option<&Failure>) -> bool {
+    problem.is_none_or(|problem| problem.code == Code::Unproven)
 }
 
 fn print(args: &Args, restored: &Restored, report: RestoreReport) -> Result<(), Failure> {
@@ -570,12 +592,12 @@ fn print(args: &Args, restored: &Restored, report: RestoreReport) -> Result<(), 
     let is_of_snapshot = |gap: &Gap| matches!(gap.cause, Cause::DoubtfulSnapshot(_));
     let verified = match (report.verified, report.changes_only) {
         (true, true) => "yes, but only the changes; older data is missing",
-        (true, false) if !trust.is_exact() => IN_DOUBT,
         (true, false) => "yes",
+        (false, _) if is_only_unproven(restored.problem.as_ref()) => IN_DOUBT,
         (false, _) if trust.gaps().any(is_of_snapshot) => MAY_BE_CLONE,
         (false, _)
             if trust
-                .require()
+                .require_no_known_loss()
                 .is_err_and(|it| it.code != Code::TidbNotVerified) =>
         {
             "no, changes are missing from the archive"

@@ -5,8 +5,9 @@ use std::fs;
 use std::path::PathBuf;
 use std::sync::OnceLock;
 
+use pitr_failure::{Exit, Failure, FailureDocument};
 use serde::Serialize;
-use serde_json::Value;
+use serde_json::{Map, Value};
 
 use super::output;
 
@@ -37,7 +38,30 @@ pub fn keep(document: &impl Serialize) {
     }
 }
 
-/// The document in one line, without its largest members if it is too long.
+/// Replaces the document by a failure. A result that is only unverified stays, with the failure as its member `error`.
+pub fn keep_failure(failure: &Failure) {
+    let result = FILE
+        .get()
+        .filter(|file| failure.exit() == Exit::Unverified && file.is_file())
+        .and_then(|file| serde_json::from_slice(&fs::read(file).ok()?).ok());
+    match result {
+        Some(Value::Object(result)) => keep(&Unverified {
+            result,
+            failure: failure.document(),
+        }),
+        _ => keep(&failure.document()),
+    }
+}
+
+#[derive(Serialize)]
+struct Unverified {
+    #[serde(flatten)]
+    result: Map<String, Value>,
+    #[serde(flatten)]
+    failure: FailureDocument,
+}
+
+/// The document in one line, without its largest members if it is too long. A failure is removed last.
 fn fit(mut document: Value) -> String {
     loop {
         let text = document.to_string();
@@ -49,7 +73,7 @@ fn fit(mut document: Value) -> String {
         }
         let largest = members
             .iter()
-            .max_by_key(|(_, value)| value.to_string().len());
+            .max_by_key(|(name, value)| (*name != "error", value.to_string().len()));
         let Some(name) = largest.map(|(name, _)| name.clone()) else {
             return text;
         };

@@ -5,7 +5,7 @@ use std::fmt;
 use pitr_failure::{Exit, Failure};
 use pitr_operations::past::PastData;
 use pitr_restore_worker::restore::Versions;
-use pitr_timeline::KeySelection;
+use pitr_timeline::{KeySelection, Purpose};
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -49,6 +49,8 @@ pub(super) struct Entry {
     /// The value at that time.
     #[serde(flatten)]
     version: Version,
+    /// Whether the data is proven to be exact.
+    verified: bool,
 }
 
 impl fmt::Display for Entry {
@@ -79,6 +81,7 @@ pub async fn run(args: Args) -> Outcome {
             && !output::is_refused()
             && let Some(entries) = scan.next().await?
         {
+            let verified = data.plan().trust(Purpose::Keys).is_exact();
             let most = usize::try_from(left).unwrap_or(usize::MAX);
             for entry in entries.into_iter().take(most) {
                 let [found] = entry.found;
@@ -88,6 +91,7 @@ pub async fn run(args: Args) -> Outcome {
                         key: hex::encode(&entry.key),
                         readable_key: archive::key::printed(&entry.key),
                         version: found.into(),
+                        verified,
                     })?;
                 }
             }
@@ -103,5 +107,8 @@ pub async fn run(args: Args) -> Outcome {
             }
         }
     }
-    Ok(Exit::Ok)
+    data.plan()
+        .trust(Purpose::Keys)
+        .require()
+        .map(|()| Exit::Ok)
 }

@@ -39,6 +39,9 @@ pub struct Args {
     /// `latest`, or the name of a pin or a long-term state. Default: a random point in time.
     #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
     at: Option<String>,
+    /// Exit with 0 although the point in time is unproven, as in a log that only BR has run.
+    #[arg(long, hide_short_help = true)]
+    accept_doubts: bool,
     #[command(flatten)]
     archive: ArchiveArgs,
     #[command(flatten)]
@@ -146,7 +149,12 @@ pub async fn run(args: Args) -> Outcome {
         Box::pin(states::verify_in_log(&archive, &when, is_name, &temp_dir)).await?;
     }
     let verifying = args.archive.verify(archive, Some(point), Vec::new(), None);
-    show(args.output, &verifying.await?, "can be restored")
+    let verified = verifying.await?;
+    let exit = show(args.output, &verified, "can be restored")?;
+    verified
+        .doubt
+        .filter(|_| !args.accept_doubts)
+        .map_or(Ok(exit), Err)
 }
 
 /// Runs `verify live`.

@@ -11,9 +11,9 @@ use pitr_foundation::time::{self, Point, Shown};
 use pitr_juicefs::diff::Differences;
 use pitr_juicefs::model::tree::Tree;
 use pitr_operations::past::PastData;
-use pitr_operations::past::view::View;
+use pitr_operations::past::view::{View, owner_only};
 use pitr_restore_worker::restore::Versions;
-use pitr_timeline::{KeySelection, LogSource, When};
+use pitr_timeline::{KeySelection, LogSource, Purpose, When};
 use pitr_volume::ranges::setting_key;
 use pitr_volume::setting::Setting;
 use schemars::JsonSchema;
@@ -52,7 +52,7 @@ pub struct Args {
     /// Address advertised to clients, as `HOST:PORT`. Default: the address of `--listen`.
     #[arg(long, value_name = "ADDR", hide_short_help = true)]
     advertise_addr: Option<String>,
-    /// Allow remote connections without TLS. Any client can then read all data, including the bucket credentials of JuiceFS volumes.
+    /// Serve other users and other machines without TLS. Any client can then read all data, including the bucket credentials of JuiceFS volumes.
     #[arg(long, hide_short_help = true)]
     insecure: bool,
     /// CA certificate for verifying clients (PEM).
@@ -79,6 +79,8 @@ pub(super) struct Report {
     at: Shown,
     /// The address that clients use as their PD address.
     address: String,
+    /// Whether the data is proven to be exact.
+    verified: bool,
 }
 
 impl Report {
@@ -87,6 +89,7 @@ impl Report {
             archive,
             at,
             address,
+            ..
         } = self;
         format!(
             "{archive} as of {}, read-only, at {address}\n\n\
@@ -113,6 +116,7 @@ async fn serve(args: &Args) -> Outcome {
     let at = args.past.point(args.at.as_deref()).await?;
     let address = listener.local_addr().unwrap_or(args.listen);
     let mut view = View::open(args.past.source(at).await?, args.past.options()).await?;
+    view.plan().trust(Purpose::Keys).require_before_use()?;
     for volume in &args.latest_settings {
         let setting = args.latest_setting(volume, view.plan().restored).await?;
         view.replace(&setting_key(volume), setting);
@@ -124,6 +128,7 @@ async fn serve(args: &Args) -> Outcome {
         archive: plan.slices.uri.clone(),
         at: time::show(plan.restored),
         address: advertised.unwrap_or_else(|| address.to_string()),
+        verified: plan.trust(Purpose::Keys).is_exact(),
     };
     args.output.show(&report, || report.text())?;
     let advertised = args.advertise_addr.as_deref();
@@ -168,8 +173,11 @@ impl Args {
 
     fn security(&self) -> Result<Security, Failure> {
         let (Some(ca), Some(cert), Some(key)) = (&self.ca, &self.cert, &self.key) else {
-            if self.insecure || self.listen.ip().is_loopback() {
+            if self.insecure {
                 return Ok(Security::default());
+            }
+            if self.listen.ip().is_loopback() {
+                return Ok(owner_only());
             }
             let what = "without TLS, other machines could read all data, including JuiceFS bucket credentials";
             return Err(Failure::new(Code::BadArguments, what)

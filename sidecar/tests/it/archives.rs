@@ -5,8 +5,11 @@ use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
+use pitr_archive::Env;
+use pitr_archive::seals::Sealer;
 use pitr_format::backup_meta::{self, LogBackupMeta, SCHEMA_VERSION};
 use pitr_format::digest::ScanDigest;
+use pitr_format::seal::{Counters, Round, StoreReading};
 use pitr_format::start_probe::{self, StartProbe};
 use pitr_format::{Ts, checkpoint_ts, lock, object_name};
 
@@ -83,6 +86,35 @@ impl GoldenArchive {
             object_name::START_PROBE,
             &start_probe::encode(&probe).unwrap(),
         );
+        self
+    }
+
+    /// Adds the seal that `serve` would have written. Without it, the log is unproven, like any that only BR ran.
+    pub fn sealed(self) -> Self {
+        let logs = self.objects(".log");
+        let size = |log: &String| fs::metadata(self.file(log)).unwrap().len();
+        let counters = Counters {
+            files: logs.len() as u64,
+            bytes: logs.iter().map(size).sum(),
+            ..Counters::default()
+        };
+        let round = Round {
+            registration: 1,
+            begin: Ts::new(self.start_ts),
+            stored: Ts::new(self.start_ts),
+            candidate: Ts::new(self.end_ts),
+            now: Ts::new(self.end_ts),
+            stores: vec![StoreReading {
+                store: 1,
+                counters: Some(counters),
+                baseline: Some(Counters::default()),
+                ..StoreReading::default()
+            }],
+        };
+        let storage = pitr_storage::open_existing_url(&self.url()).unwrap();
+        let mut sealer = Sealer::new(storage, Env::default());
+        let runtime = tokio::runtime::Runtime::new().unwrap();
+        runtime.block_on(sealer.seal(&round)).unwrap();
         self
     }
 

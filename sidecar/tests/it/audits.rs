@@ -281,7 +281,9 @@ fn a_range_delete_after_the_compared_time_leaves_that_time_restorable() {
         .run(&["verify", "live", "--at", &at, "-s", &url]);
     live.fails_with(20, &["10 of the keys"]);
 
-    let verified = scene.verify(before).json();
+    let ran = scene.verify(before);
+    ran.fails_with(23, &["PITR1539"]);
+    let verified: serde_json::Value = serde_json::from_str(&ran.stdout).unwrap();
     assert_eq!(verified["keys"], 12);
     assert!(
         verified["warnings"]

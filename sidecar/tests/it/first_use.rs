@@ -19,7 +19,9 @@ fn with_snapshot() -> Modelled {
 
 #[test]
 fn diff_from_before_the_archive_starts_at_its_earliest_point() {
-    let archive = GoldenArchive::with_head("log-basic").proven_empty();
+    let archive = GoldenArchive::with_head("log-basic")
+        .proven_empty()
+        .sealed();
     let url = archive.url();
     let diff = |from: &str| tikv_pitr(&["diff", "--count", "--from", from, "-s", &url]);
     let (early, exact) = (

@@ -186,7 +186,7 @@ fn what_an_earlier_look_kept_never_stands_for_an_object_that_is_gone() {
 }
 
 #[test]
-fn a_log_file_without_a_meta_exits_with_23_unless_serve_supervised_the_log() {
+fn a_log_file_without_a_meta_is_a_known_loss_unless_serve_supervised_the_log() {
     let mut archive = Modelled {
         world: World::new(Setup {
             is_written_by_tikv: true,
@@ -198,7 +198,17 @@ fn a_log_file_without_a_meta_exits_with_23_unless_serve_supervised_the_log() {
         archive.steps(&[Step::Write(key), Step::FlushSealed(Sealing::Later)]);
     }
     let (url, at) = (archive.storage.url(), archive.world.checkpoint.to_string());
-    let verify = || tikv_pitr(&["verify", "restore", "-s", &url, "--at", &at]);
+    let verify = || {
+        tikv_pitr(&[
+            "verify",
+            "restore",
+            "-s",
+            &url,
+            "--at",
+            &at,
+            "--accept-doubts",
+        ])
+    };
 
     remove(&archive.files(META_DIR, ".meta")[1]);
     let warned = verify();

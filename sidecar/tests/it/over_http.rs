@@ -107,7 +107,9 @@ fn an_archive_in_a_bucket_is_read_like_one_in_a_directory() {
 /// The metas that a cut listing leaves out would be missing in the store and in its verification.
 #[test]
 fn a_restore_from_a_bucket_that_cuts_its_listings_brings_everything_back() {
-    let archive = GoldenArchive::with_head("log-basic").proven_empty();
+    let archive = GoldenArchive::with_head("log-basic")
+        .proven_empty()
+        .sealed();
     let bucket = Bucket::of(&archive.file(""));
     let restored = |url: &str| {
         let target = Cluster::start();

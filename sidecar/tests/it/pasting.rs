@@ -57,7 +57,9 @@ fn printed_keys_are_accepted_by_every_command_that_takes_a_key() {
 
 #[test]
 fn printed_times_are_accepted_by_at_and_by_its_released_name() {
-    let archive = GoldenArchive::with_head("log-basic").proven_empty();
+    let archive = GoldenArchive::with_head("log-basic")
+        .proven_empty()
+        .sealed();
     let url = archive.url();
     let metadata = stdout(tikv_pitr(&["log", "metadata", "-s", &url]));
     let end = field(&metadata, "max-ts:");

@@ -230,7 +230,10 @@ pub fn attribute_to_older_sidecar(archive: &Storage) {
 }
 
 fn gaps(archive: &Storage) -> Value {
-    tikv_pitr(&["gaps", "--json", "-s", &archive.url()]).json()
+    let ran = tikv_pitr(&["gaps", "--json", "-s", &archive.url()]);
+    let report: Value = serde_json::from_str(&ran.stdout).expect(&ran.stderr);
+    assert_eq!(ran.code, if report["verified"] == true { 0 } else { 23 });
+    report
 }
 
 fn restore(archive: &Storage, flags: &[&str]) -> Ran {
@@ -295,21 +298,19 @@ fn a_search_that_fails_during_the_upgrade_is_repeated_and_records_no_loss() {
     recorder.mend();
     cluster.wait_checkpoint(Client::of(&cluster).now());
     sidecar.stop();
-    let restored = restore(&archive, &["--at", &earlier]);
+    // The flag accepts no known loss.
+    let restored = restore(&archive, &["--at", &earlier, "--accept-doubts"]);
     assert_eq!(restored.code, 0, "{}", restored.stderr);
 }
 
 #[test]
-fn without_such_keys_an_older_log_is_restored_with_a_warning() {
+fn without_such_keys_an_older_log_is_only_unproven() {
     let (_, archive) = logged(b"papers", &[]);
     attribute_to_older_sidecar(&archive);
-    let restored = restore(&archive, &[]);
+    restore(&archive, &[]).fails_with(23, &["PITR1539"]);
+    let restored = restore(&archive, &["--accept-doubts"]);
     assert_eq!(restored.code, 0, "{}", restored.stderr);
-    assert!(
-        restored.stdout.contains("completeness is unknown"),
-        "{}",
-        restored.stdout
-    );
+    assert!(restored.stdout.contains("unproven"), "{}", restored.stdout);
 }
 
 #[test]

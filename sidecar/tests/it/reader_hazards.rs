@@ -111,6 +111,8 @@ fn diff(archive: &Modelled, at: &str) -> Ran {
 enum Expected {
     Answer,
     Warning(&'static str),
+    /// The answer, with exit code 23 and this text.
+    Unverified(&'static str),
     Refusal(&'static str),
 }
 
@@ -159,6 +161,15 @@ fn assert_readers_agree(hazard: fn(&mut Modelled) -> Ts, expected: &Expected, ex
             let is_expected = match expected {
                 Expected::Answer => is_answered,
                 Expected::Warning(text) => is_answered && said.contains(text),
+                Expected::Unverified(text) => {
+                    // A view serves nothing without consent.
+                    let is_delivered = ran.stdout.contains(&answer);
+                    let is_verified = ran.stdout.replace(' ', "").contains("\"verified\":true");
+                    ran.code == 23
+                        && said.contains(text)
+                        && !is_verified
+                        && is_delivered == (reader.name != "view")
+                }
                 Expected::Refusal(code) => ran.code != 0 && ran.stderr.contains(code),
             };
             if !is_expected {
@@ -223,25 +234,26 @@ fn a_snapshot_that_lost_a_file_is_avoided_with_a_warning() {
 }
 
 #[test]
-fn a_range_delete_that_may_have_happened_by_then_gets_a_warning() {
+fn a_range_delete_that_may_have_happened_by_then_is_unverified() {
     let hazard = |archive: &mut Modelled| {
         let from = archive.world.checkpoint;
         archive.steps(&[Step::DeleteRange, Step::Flush]);
         Ts::compose(from.physical_ms() + 1500, 0)
     };
     // One takes no time, and the other refuses.
-    let expected = Expected::Warning("a range of keys was deleted");
+    let expected = Expected::Unverified("a range of keys was deleted");
     assert_readers_agree(hazard, &expected, &["volumes", "base make"]);
 }
 
 #[test]
-fn a_rounded_tso_gets_a_warning() {
+fn a_rounded_tso_is_refused() {
     let hazard = |archive: &mut Modelled| {
         let committed = archive.put(FILE, NEWEST.as_bytes());
         Ts::new(committed.get() + 64)
     };
-    // It takes no time.
-    assert_readers_agree(hazard, &Expected::Warning("looks rounded"), &["volumes"]);
+    // One takes no time, and the others deliver no data.
+    let except = ["volumes", "verify restore", "base make"];
+    assert_readers_agree(hazard, &Expected::Refusal("looks rounded"), &except);
 }
 
 #[test]

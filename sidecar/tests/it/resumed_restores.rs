@@ -196,7 +196,9 @@ fn a_restore_that_is_given_up_ends_everywhere_and_cannot_be_resumed() {
 
 #[test]
 fn an_archive_is_restored_into_a_directory_without_a_cluster() {
-    let archive = GoldenArchive::with_head("log-basic").proven_empty();
+    let archive = GoldenArchive::with_head("log-basic")
+        .proven_empty()
+        .sealed();
     let dir = tempfile::tempdir().unwrap();
     let to = format!("rocksdb:{}", dir.path().join("db").display());
     let restore = [

@@ -54,7 +54,9 @@ fn held(target: &Cluster, archive: &str, bucket: &Bucket) -> Child {
 
 #[test]
 fn the_stores_fetch_every_file_and_nothing_of_it_stays() {
-    let archive = GoldenArchive::with_head("log-basic").proven_empty();
+    let archive = GoldenArchive::with_head("log-basic")
+        .proven_empty()
+        .sealed();
     let dir = tempfile::tempdir().unwrap();
     let (bucket, target) = (Bucket::of(dir.path()), Cluster::start());
     let plan = restore(&target, &archive.url(), &bucket.url(), &["--dry-run"]);
@@ -72,7 +74,9 @@ fn the_stores_fetch_every_file_and_nothing_of_it_stays() {
 
 #[test]
 fn what_a_killed_restore_left_is_removed_and_what_a_living_one_has_is_not() {
-    let archive = GoldenArchive::with_head("log-basic").proven_empty();
+    let archive = GoldenArchive::with_head("log-basic")
+        .proven_empty()
+        .sealed();
     let (dir, killed_target) = (tempfile::tempdir().unwrap(), Cluster::start());
     let bucket = Bucket::of(dir.path());
     let mut killed = held(&killed_target, &archive.url(), &bucket);
@@ -104,7 +108,9 @@ fn what_a_killed_restore_left_is_removed_and_what_a_living_one_has_is_not() {
 
 #[test]
 fn a_restore_that_is_stopped_removes_what_it_put_there() {
-    let archive = GoldenArchive::with_head("log-basic").proven_empty();
+    let archive = GoldenArchive::with_head("log-basic")
+        .proven_empty()
+        .sealed();
     let (dir, target) = (tempfile::tempdir().unwrap(), Cluster::start());
     let bucket = Bucket::of(dir.path());
     let mut stopped = held(&target, &archive.url(), &bucket);
@@ -118,7 +124,9 @@ fn a_restore_that_is_stopped_removes_what_it_put_there() {
 
 #[test]
 fn the_archive_is_no_staging_storage_nor_is_a_folder_in_it_or_around_it() {
-    let archive = GoldenArchive::with_head("log-basic").proven_empty();
+    let archive = GoldenArchive::with_head("log-basic")
+        .proven_empty()
+        .sealed();
     let (target, url) = (Cluster::start(), archive.url());
     let before = names(&archive.file(""));
     let around = archive.file("").parent().unwrap().display().to_string();
@@ -137,7 +145,9 @@ fn the_archive_is_no_staging_storage_nor_is_a_folder_in_it_or_around_it() {
 
 #[test]
 fn a_store_that_cannot_read_the_staging_storage_is_named_before_anything_is_written() {
-    let archive = GoldenArchive::with_head("log-basic").proven_empty();
+    let archive = GoldenArchive::with_head("log-basic")
+        .proven_empty()
+        .sealed();
     let (dir, target) = (tempfile::tempdir().unwrap(), Cluster::start());
     let bucket = Bucket::of(dir.path());
     bucket.fail("GET", ".sst", 403);
@@ -157,7 +167,9 @@ fn a_store_that_cannot_read_the_staging_storage_is_named_before_anything_is_writ
 
 #[test]
 fn a_store_that_fails_after_the_probe_gets_uploads() {
-    let archive = GoldenArchive::with_head("log-basic").proven_empty();
+    let archive = GoldenArchive::with_head("log-basic")
+        .proven_empty()
+        .sealed();
     let (dir, target) = (tempfile::tempdir().unwrap(), Cluster::start());
     let bucket = Bucket::of(dir.path());
     bucket.fail_some("GET", ".sst", 403, 1..usize::MAX);

@@ -12,7 +12,9 @@ const UPLOAD: &str = "import_sstpb.ImportSST/Upload";
 
 #[test]
 fn a_store_that_is_down_is_named_before_the_first_write() {
-    let archive = GoldenArchive::with_head("log-basic").proven_empty();
+    let archive = GoldenArchive::with_head("log-basic")
+        .proven_empty()
+        .sealed();
     let target = Cluster::start_with(|config| config.stores = 3);
     let down = target.playground.addresses().pop().unwrap();
     target.playground.stop_store(down.id).unwrap();
@@ -32,7 +34,9 @@ fn a_store_that_is_down_is_named_before_the_first_write() {
 
 /// The output of a restore whose uploads fail with `error` until it has warned.
 fn output_of(error: &'static str, has_worker: bool, flags: &[&str]) -> String {
-    let archive = GoldenArchive::with_head("log-basic").proven_empty();
+    let archive = GoldenArchive::with_head("log-basic")
+        .proven_empty()
+        .sealed();
     let (mut target, url) = (Cluster::start(), archive.url());
     let proxy = Recorder::before(&mut target);
     let _worker = has_worker.then(|| start_worker(&target, &url));

@@ -99,37 +99,37 @@ fn a_misspelt_time_zone_refuses_local_times_and_names_the_variable() {
 }
 
 #[test]
-fn a_timestamp_that_another_program_rounded_is_named_before_anything_is_restored() {
+fn a_timestamp_that_another_program_rounded_is_refused_beside_a_commit() {
     let archive = GoldenArchive::with_head("log-basic").proven_empty();
     // What jq 1.6 and JavaScript print for the TSO of this commit minus 1.
     let (commit, rounded) = ("470630701686849539", "470630701686849540");
     let plan = |point: &str| plan(&archive, point, &[]);
-    let spoiled = plan(rounded);
-    let warning = &spoiled.json()["warnings"][0];
-    for text in [warning.as_str().unwrap(), &spoiled.stderr] {
-        let restored = text.split("and restored:").nth(1).unwrap();
-        assert!(restored.contains(commit), "{text}");
-    }
-    // The second one has the same digits, but nothing was committed close by.
-    for point in ["470630701686849538", "470630703500000100"] {
-        let warnings = plan(point).json()["warnings"].clone();
-        assert_eq!(warnings.as_array().unwrap().len(), 1, "{warnings}");
-        let only = warnings[0].as_str().unwrap();
-        assert!(only.starts_with("completeness is unknown"), "{only}");
+    let advised = "470630701686849541";
+    plan(rounded).fails_with(2, &["looks rounded", commit, advised]);
+    // The last one has the same digits, but nothing was committed close by.
+    for point in [advised, "470630701686849538", "470630703500000100"] {
+        assert_eq!(plan(point).json()["restored"]["tso_str"], point);
     }
     plan("4.70630701686849E+17").fails_with(2, &["without its last digits"]);
 }
 
 #[test]
-fn a_restore_to_a_rounded_timestamp_warns_before_it_writes() {
+fn a_restore_to_a_rounded_timestamp_writes_nothing_unless_it_is_accepted() {
     let archive = GoldenArchive::with_head("log-basic").proven_empty();
-    let url = archive.url();
-    let restore = ["restore", "point", "-s", &url, "--json", "--restored-ts"];
-    let restored = Cluster::start().run(&[&restore[..], &["470630701686849540"]].concat());
-    let warning = restored.json()["warnings"][0].clone();
-    assert!(warning.as_str().unwrap().contains("looks rounded"));
-    let place = |words: &str| restored.stderr.find(words).expect(&restored.stderr);
-    assert!(place("looks rounded") < place("restoring "));
+    let (url, target) = (archive.url(), Cluster::start());
+    let restore = [
+        "restore",
+        "point",
+        "-s",
+        &url,
+        "--json",
+        "--at",
+        "470630701686849540",
+    ];
+    target.run(&restore).fails_with(2, &["looks rounded"]);
+    // It would refuse a target that is not empty.
+    let accepted = target.run(&[&restore[..], &["--accept-doubts"]].concat());
+    assert_eq!(accepted.json()["verified"], false);
 }
 
 #[test]

@@ -217,7 +217,9 @@ fn a_second_view_of_a_moment_reads_no_metadata_of_the_log() {
     assert_eq!(second.digest(&[]), expected);
     drop(second);
     // The same without a snapshot.
-    let golden = GoldenArchive::with_head("log-basic").proven_empty();
+    let golden = GoldenArchive::with_head("log-basic")
+        .proven_empty()
+        .sealed();
     for _ in 0..2 {
         let ran = tikv_pitr(&["scan", "--limit", "1", "-s", &golden.url()]);
         assert_eq!((ran.code, ran.stdout.lines().count()), (0, 1));

@@ -156,9 +156,18 @@ fn a_restore_of_the_changes_alone_says_that_older_data_is_missing_and_how_it_com
 fn an_archive_that_a_real_tikv_wrote_is_restored_to_its_scan() {
     let archive = GoldenArchive::with_head("log-basic").proven_empty();
     let target = Cluster::start();
-    let restored = target
-        .run(&["restore", "point", "-s", &archive.url(), "--json"])
-        .json();
+    let ran = target.run(&["restore", "point", "-s", &archive.url(), "--json"]);
+    // No `serve` has sealed it.
+    ran.fails_with(
+        23,
+        &[
+            "PITR1539",
+            "nothing is known to be wrong",
+            "--accept-doubts",
+        ],
+    );
+    let restored: serde_json::Value = serde_json::from_str(&ran.stdout).unwrap();
+    assert_eq!(restored["verified"], false);
     let (digest, keys) = archive.scan_digest("scan-end.tsv.gz");
     assert_eq!(restored["keys"], keys, "{restored}");
     assert_eq!(restored["scan_digest"], digest);
@@ -176,9 +185,11 @@ fn an_archive_that_a_real_tikv_wrote_is_restored_to_its_scan() {
         &archive.url(),
         "--versions",
         "all",
+        "--accept-doubts",
         "--json",
     ];
     let restored = Cluster::start().run(&every).json();
+    assert_eq!(restored["verified"], false);
     assert_eq!(restored["scan_digest"], digest);
     assert_eq!(restored["records_written"], selected(&restored));
     target

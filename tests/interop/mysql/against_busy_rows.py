@@ -59,7 +59,7 @@ class WithRows(unittest.TestCase):
         wait_until("the first snapshot", START_SECONDS, lambda: any(self.archive.glob("bases/*/backupmeta")))
 
     def tables(self, *arguments: object) -> list[Any]:
-        return [json.loads(line) for line in self.place.tikv_pitr("tables", *arguments, *self.source, "--json").splitlines()]
+        return [json.loads(line) for line in self.place.tikv_pitr("tables", *arguments, *self.source, "--accept-doubts", "--json").splitlines()]
 
     def insertion(self, table: str, id: int, value: int) -> str:
         # In UTC, it is the day before.

@@ -57,12 +57,12 @@ class WithReleased(unittest.TestCase):
         sidecar.stop()
         expected = source.scan_digest(ts)
 
-        found = json.loads(self.place.tikv_pitr("gaps", "-s", archive, "--json"))
+        found = json.loads(self.place.tikv_pitr("gaps", "-s", archive, "--json", "--accept-doubts"))
         # What the first released version wrote proves nothing. Nothing is missing.
         self.assertIn(found["completeness"], ("proven", "unknown"))
         self.assertEqual(found["gaps"], [])
         target = Cluster(self.place, "target").start()
-        target.restore(archive, ts)
+        target.restore(archive, ts, "--accept-doubts")
         self.assertEqual(target.scan_digest(ts), expected)
         older = Cluster(self.place, "older").start()
         self.place.run(
@@ -101,7 +101,7 @@ class WithReleased(unittest.TestCase):
         for keep in (("--until", ts), ("--keep-daily", 1)):
             with self.assertRaisesRegex(Failure, "snapshot=") if must_refuse else contextlib.nullcontext():
                 self.place.run(self.released, "log", "truncate", "-s", archive, *keep, "--yes")
-        self.assertEqual(json.loads(self.place.tikv_pitr("gaps", "-s", archive, "--json"))["gaps"], [])
+        self.assertEqual(json.loads(self.place.tikv_pitr("gaps", "-s", archive, "--json", "--accept-doubts"))["gaps"], [])
         target = Cluster(self.place, "target").start()
         target.restore(archive, ts)
         self.assertEqual(target.scan_digest(ts), expected)
@@ -119,7 +119,7 @@ class WithReleased(unittest.TestCase):
         lost = commit(client, {b"reports%02d" % number: b"value\0" for number in range(30)})
         sidecar.wait_checkpoint(lost)
         sidecar.stop()
-        self.assertEqual(json.loads(self.place.tikv_pitr("gaps", "-s", archive, "--json"))["completeness"], "unknown")
+        self.assertEqual(json.loads(self.place.tikv_pitr("gaps", "-s", archive, "--json", "--accept-doubts"))["completeness"], "unknown")
         self.place.spawn("follow", TARGET / "tikv-pitr", "standby", "follow", "-u", standby.pd, "-s", archive)
         wait_until("the standby is loaded", 120, lambda: standby.scan_digest(lost).endswith(" over 1 keys"))
 
@@ -128,7 +128,7 @@ class WithReleased(unittest.TestCase):
         expected = source.scan_digest(lost)
         wait_until("the standby is reloaded", 240, lambda: standby.scan_digest(TxnClient(standby.pd).now()) == expected)
         with self.assertRaisesRegex(Failure, "ended with 23"):
-            Cluster(self.place, "target").start().restore(archive, lost)
+            Cluster(self.place, "target").start().restore(archive, lost, "--accept-doubts")
         self.assertEqual(json.loads(self.place.run(self.released, "gaps", "-s", archive, "--json"))["gaps"], [])
 
     def write(self, volume, ended):

@@ -114,9 +114,12 @@ class Judge:
             list(pool.map(check, items))
 
     def tables(self, *arguments: object) -> list[Any]:
-        command = [str(argument) for argument in (TARGET / "tikv-pitr", "tables", *arguments, *self.source, "--wait=0s", "--json")]
+        """A recording has ended and has built indexes, so it is unproven."""
+        command = [str(argument) for argument in (TARGET / "tikv-pitr", "tables", *arguments, *self.source, "--wait=0s", "--accept-doubts", "--json")]
         done = subprocess.run(command, capture_output=True, timeout=SECONDS)
-        if done.returncode != 0:
+        # SELECT shows these values as strings too, so the comparison still applies.
+        has_retyped_json = done.returncode == 23 and b"dates, times and binary strings in" in done.stderr.splitlines()[-1]
+        if done.returncode != 0 and not has_retyped_json:
             raise Failure(f"`tables {' '.join(map(str, arguments))}` ended with {done.returncode}: {(done.stdout or done.stderr).decode().strip()[-600:]}")
         return [json.loads(line) for line in done.stdout.splitlines()]
 

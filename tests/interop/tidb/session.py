@@ -8,6 +8,7 @@ from typing import Any
 import pymysql  # type: ignore[import-untyped]
 from pymysql.constants import CLIENT  # type: ignore[import-untyped]
 
+from harness.txn_client import unrounded
 from harness.workplace import Failure
 
 Row = tuple[bytes | None, ...]
@@ -104,6 +105,9 @@ class Session:
         return text(self.run(query)[0][0])
 
     def now(self) -> int:
+        return int(unrounded(self.next_timestamp))
+
+    def next_timestamp(self) -> int:
         self.run("BEGIN")
         now = int(self.value("SELECT @@tidb_current_ts"))
         self.run("ROLLBACK")

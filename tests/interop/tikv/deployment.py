@@ -207,9 +207,7 @@ class WithDeployment(unittest.TestCase):
         """Asserts that the archive restores what the cluster shows of that time, without a doubt."""
         it = self.it
         verified = json.loads(it.place.tikv_pitr("verify", "restore", "-s", it.url, "--at", at, "--json"))
-        # Any TSO of PD may happen to look like one that JavaScript has rounded.
-        doubts = [warning for warning in verified.get("warnings", []) if "looks rounded" not in warning]
-        self.assertEqual((verified["completeness"], doubts), ("proven", []))
+        self.assertEqual((verified["verified"], verified.get("warnings", [])), (True, []))
 
         scanned = json.loads(it.place.tikv_pitr("verify", "scan", "-u", it.pd, "--at", at, "--json"))
         self.assertEqual((verified["scan_digest"], verified["keys"]), (scanned["digest"], scanned["keys"]))

@@ -24,14 +24,30 @@ pub(crate) struct Answer {
     pub at: Ts,
     pub data: Data,
     pub warnings: Vec<String>,
-    /// It reports that changes are missing, as exit code 23 does.
+    /// It reports that changes are missing.
     pub is_inexact: bool,
+    /// The command would exit with 0.
+    pub is_success: bool,
+}
+
+/// Whether the failure with which a reader ends, after it has delivered data, says that this data is wrong.
+pub(crate) fn reports_loss(problem: Option<&Failure>) -> bool {
+    problem.is_some_and(|problem| problem.code != Code::Unproven)
 }
 
 #[derive(Clone)]
 pub(crate) enum Data {
     Pairs(State),
     Digest(String),
+}
+
+impl Data {
+    fn equals(&self, truth: &State) -> bool {
+        match self {
+            Data::Pairs(found) => found == truth,
+            Data::Digest(digest) => *digest == digest_of(truth),
+        }
+    }
 }
 
 /// The request of a reader, and the damage when it began.
@@ -71,7 +87,10 @@ impl Answer {
     pub fn quality(&self) -> Quality {
         if self.is_inexact {
             Quality::Inexact
-        } else if self.warns_of_unlogged_change() || self.warns_of(UNPROVEN_WARNING) {
+        } else if !self.is_success
+            || self.warns_of_unlogged_change()
+            || self.warns_of(UNPROVEN_WARNING)
+        {
             Quality::Unproven
         } else {
             Quality::Exact
@@ -144,6 +163,18 @@ impl World {
                 question.time
             ));
         }
+        let truth = state_of(model, question.keys, at);
+        if answer.is_success && (quality != Quality::Exact || !answer.data.equals(&truth)) {
+            let found = match answer.data {
+                Data::Pairs(found) => text_of(found),
+                Data::Digest(digest) => digest,
+            };
+            return Invariant::SuccessIsExact.violated(format!(
+                "{at} is a success with {found}, and the cluster had {}: {:?}",
+                text_of(truth),
+                answer.warnings
+            ));
+        }
         let mut expected = model.oracle.expect(question.keys, at, &question.faults);
         let avoiding = model
             .oracle
@@ -175,7 +206,6 @@ impl World {
                     }
         });
         let may_differ = answer.warns_of_unlogged_change() && (answer.is_inexact || is_undecided);
-        let truth = state_of(model, question.keys, at);
         let found = match answer.data {
             Data::Pairs(found) => {
                 let is_excused = |key: &[u8]| {

@@ -20,7 +20,7 @@ use tokio::sync::oneshot;
 
 use futures::FutureExt;
 
-use crate::answers::{Answer, Data};
+use crate::answers::{Answer, Data, reports_loss};
 use crate::model::State;
 use crate::steps::Change;
 use crate::targets::FOREIGN_KEY;
@@ -102,12 +102,15 @@ impl ClusterTarget {
         );
         match restored.problem {
             // It has ended all the same, and its warnings say what is missing.
-            Some(problem) if problem.code != Code::RestoredAroundGaps => Err(problem),
+            Some(problem) if !matches!(problem.code, Code::RestoredAroundGaps | Code::Unproven) => {
+                Err(problem)
+            }
             problem => Ok(Answer {
                 at: restored.plan.restored,
                 data: Data::Pairs(self.read().await),
                 warnings: restored.warnings.into_iter().map(String::from).collect(),
-                is_inexact: problem.is_some(),
+                is_inexact: reports_loss(problem.as_ref()),
+                is_success: problem.is_none(),
             }),
         }
     }

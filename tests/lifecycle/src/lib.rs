@@ -58,6 +58,14 @@ pub use world::World;
 pub enum Invariant {
     /// Every reader returns the model's time and data, or fails with a cause. After a warning, only keys that bypassed the log may differ.
     RightOrRefused,
+    /// A reader that exits with 0, given no flag that accepts, has delivered exactly the model's data. The exceptions are the losses that
+    /// nothing in the archive shows yet, so the steps that cause one also run the job that finds it:
+    ///
+    /// | Loss | Found by |
+    /// |---|---|
+    /// | a commit that the writer never received | the next comparison with the cluster ([`Invariant::LossesAreRecorded`]) |
+    /// | a rollback of the archive, for a standby that is promoted without it | nothing; `--without-archive` is a flag that accepts |
+    SuccessIsExact,
     /// A warning or a refusal occurs only for the keys and times for which the model has caused it.
     NoFalseAlarm,
     /// The snapshot job takes a snapshot if and only if one is needed.

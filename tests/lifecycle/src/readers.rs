@@ -18,7 +18,9 @@ use pitr_timeline::{
     Begin, CheckedState, KeySelection, LogSource, Purpose, When, Writing, assessment,
 };
 
-use crate::answers::{Answer, Data, Judged, Question, UNLOGGED_WARNING, UNPROVEN_WARNING};
+use crate::answers::{
+    Answer, Data, Judged, Question, UNLOGGED_WARNING, UNPROVEN_WARNING, reports_loss,
+};
 use crate::copy::LogState;
 use crate::map_target::{MapTarget, assert_expected};
 use crate::model::State;
@@ -248,6 +250,7 @@ impl World {
                 data,
                 warnings: warnings.collect(),
                 is_inexact: false,
+                is_success: point.verdict.grade == Grade::Exact,
             })
         };
         let answer = restoring
@@ -271,6 +274,7 @@ impl World {
         let verified = verification::run(source, self.temp_dir(), None, Arc::default()).await?;
         Ok(Answer {
             at: verified.moment.ts(),
+            is_success: verified.doubt.is_none(),
             data: Data::Digest(verified.scan_digest),
             warnings: verified.warnings.into_iter().map(String::from).collect(),
             is_inexact: false,
@@ -320,11 +324,13 @@ impl World {
 }
 
 fn answer_of(state: &CheckedState, found: State) -> Answer {
+    let problem = state.trust(Purpose::Keys).require().err();
     Answer {
         at: state.restored,
         data: Data::Pairs(found),
         warnings: state.warnings().iter().map(ToString::to_string).collect(),
-        is_inexact: state.trust(Purpose::Keys).require().is_err(),
+        is_inexact: reports_loss(problem.as_ref()),
+        is_success: problem.is_none(),
     }
 }
 

@@ -280,7 +280,8 @@ impl ModelStorage {
         if is_new && !contents.ignores_conditions && contents.objects.contains_key(path) {
             return Err(self.error(StorageErrorKind::AlreadyExists, "write", path));
         }
-        if !(contents.drops_catalog && path.starts_with(CATALOG_DIR)) {
+        let is_of_catalog = path.starts_with(CATALOG_DIR) || path == catalog::ADDITIONS;
+        if !(contents.drops_catalog && is_of_catalog) {
             contents.set(path, data.collect().unwrap());
             if let Some(right) = contents.harmed.remove(path) {
                 contents.objects.get_mut(path).unwrap().older = Some(right);

@@ -17,7 +17,7 @@ use pitr_restore_worker::engine::rocks::RocksEngine;
 use pitr_restore_worker::engine::{Engine, EngineCf, EngineOp};
 use pitr_timeline::{LogSource, When};
 
-use crate::answers::{Answer, Data, require_cause, state_of};
+use crate::answers::{Answer, Data, reports_loss, require_cause, state_of};
 use crate::cluster::ClusterTarget;
 use crate::map_target::visible;
 use crate::model::State;
@@ -319,7 +319,8 @@ async fn restore_directory(
         at: restored.restored.ts(),
         data: Data::Pairs(read_directory(directory)),
         warnings: restored.warnings.into_iter().map(String::from).collect(),
-        is_inexact: !restored.verified,
+        is_inexact: reports_loss(restored.problem.as_ref()),
+        is_success: restored.problem.is_none(),
     })
 }
 

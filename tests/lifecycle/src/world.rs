@@ -11,7 +11,7 @@ use std::time::Duration;
 use futures::future::LocalBoxFuture;
 use pitr_encryption::{Keys, rotation};
 use pitr_failure::Failure;
-use pitr_format::catalog::CATALOG_DIR;
+use pitr_format::catalog::{ADDITIONS, CATALOG_DIR};
 use pitr_format::start_probe::StartProbe;
 use pitr_format::{Ts, claim};
 use pitr_foundation::ranges;
@@ -219,7 +219,7 @@ impl World {
         if setup.is_begun_by_released || contents.drops_catalog {
             contents
                 .objects
-                .retain(|path, _| !path.starts_with(CATALOG_DIR));
+                .retain(|path, _| !path.starts_with(CATALOG_DIR) && path != ADDITIONS);
         }
         drop(contents);
         world

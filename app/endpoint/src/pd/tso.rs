@@ -57,6 +57,9 @@ impl TimestampOracle {
         } else {
             (last.physical, last.logical)
         };
+        while count == 1 && may_look_rounded(physical, logical + 1) {
+            logical += 1;
+        }
         if logical + count >= LOGICAL_LIMIT {
             physical += 1;
             logical = 0;
@@ -70,6 +73,13 @@ impl TimestampOracle {
         last.logical = logical + count;
         Ok(Ts::compose(physical, last.logical))
     }
+}
+
+/// Whether this timestamp or the one before it could be the result of a conversion to a double. Commands refuse such a point in time, and
+/// no client can tell a skipped timestamp from one that another client has taken.
+fn may_look_rounded(physical: u64, logical: u64) -> bool {
+    let ts = physical * LOGICAL_LIMIT + logical;
+    logical > 1 && (ts % 10 < 2 || ts % 64 < 2)
 }
 
 #[cfg(test)]

@@ -7,7 +7,7 @@ use pitr_failure::Failure;
 use pitr_format::{EncodedRange, Ts};
 use pitr_foundation::ranges::RawRange;
 use pitr_restore_worker::restore::Versions;
-use pitr_timeline::LogSource;
+use pitr_timeline::{LogSource, Purpose};
 
 use super::scan::{Entry, Found, Scan};
 use super::{Options, PastData};
@@ -41,6 +41,20 @@ impl<'a> Comparison<'a> {
     /// Whether the changes between the two times are known, and not only their result.
     pub fn has_log(self) -> bool {
         std::ptr::eq(self.data[0], self.data[1])
+    }
+
+    /// Whether both times are [exact](pitr_timeline::Trust::is_exact).
+    pub fn is_exact(self) -> bool {
+        self.data
+            .iter()
+            .all(|data| data.plan().trust(Purpose::Keys).is_exact())
+    }
+
+    /// Applies [the rule for readers](pitr_timeline::Trust::require) to both times.
+    pub fn require_trust(self) -> Result<(), Failure> {
+        self.data
+            .iter()
+            .try_for_each(|data| data.plan().trust(Purpose::Keys).require())
     }
 
     /// Reads at least the keys whose values differ. The ranges must be sorted, and must not overlap.

@@ -7,7 +7,7 @@ use pitr_restore_worker::browse::{BrowseError, versions_of};
 use pitr_restore_worker::engine::rocks::RocksEngine;
 use pitr_restore_worker::restore::Versions;
 use pitr_timeline::recovery_window::ArchiveFacts;
-use pitr_timeline::{Begin, KeySelection, LogSource, Timeline, Warning, When};
+use pitr_timeline::{Begin, KeySelection, LogSource, Purpose, Timeline, Trust, Warning, When};
 
 use super::scan::{Found, read_engine};
 use super::{Options, PastData};
@@ -37,7 +37,7 @@ impl History {
         let options = options.with_access(super::Access::Lookups);
         source.keys = KeySelection::key(key);
         // Each version is shown with its time, so those of two volumes are not mixed up.
-        source.policy.accept_destroyed = true;
+        source.policy.ignores_volumes = true;
         let is_long_term = source.is_before_log().await?;
         let snapshot = match &source.policy.begin {
             _ if is_long_term => None,
@@ -74,6 +74,11 @@ impl History {
         let all = self.data.plan().warnings().into_iter();
         all.filter(|warning| !matches!(warning, Warning::ChangesOnly(_)))
             .collect()
+    }
+
+    /// The verdict on the whole log, in which a version may be missing although later snapshots are exact.
+    pub fn trust(&self) -> Trust {
+        self.data.plan().trust(Purpose::Keys)
     }
 
     /// Whether it is read from a long-term state, which has at most one version.

@@ -25,13 +25,14 @@ use pitr_timeline::CheckedState;
 use pitr_timeline::archive::oldest_change;
 use pitr_timeline::chosen_log::ChosenLog;
 use pitr_timeline::completeness::Verdict;
+use pitr_timeline::plan::LogState;
 
 use super::Access;
 
 /// Entries for each archive.
 const MAX_ENTRIES: usize = 4;
 /// A newer form has another number.
-const FORM: u32 = 6;
+const FORM: u32 = 7;
 /// Metas, and log objects, whose names are compared if the log proves that it is complete.
 const MAX_COMPARED: usize = 5_000;
 /// What the paths of log objects begin with: their folders are named after days.
@@ -152,7 +153,9 @@ impl IndexCache {
             Some(Verdict::Unknown) => self.names_all_objects,
             Some(Verdict::Gaps) | None => false,
         };
-        if !is_reusable {
+        // An entry has no place for this evidence of a loss.
+        let has_strays = |log: &LogState| !log.completeness.logs_without_meta.is_empty();
+        if !is_reusable || state.log.as_ref().is_some_and(has_strays) {
             return;
         }
         let stored = fs::create_dir_all(&self.dir).and_then(|()| {

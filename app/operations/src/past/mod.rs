@@ -105,7 +105,7 @@ impl Selection {
         versions: Versions,
         options: Options,
     ) -> Result<Self, Failure> {
-        let checks_volumes = !source.policy.accept_destroyed;
+        let checks_volumes = source.policy.checks_volumes();
         let mut volumes = if checks_volumes {
             include_settings(&mut source)
         } else {

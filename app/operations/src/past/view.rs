@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use pitr_cluster::tls::Security;
+pub use pitr_endpoint::local_user::owner_only;
 use pitr_endpoint::past_cluster::PastCluster;
 use pitr_endpoint::store::PastStore;
 use pitr_endpoint::store::service::{Held, Past};
@@ -29,7 +30,7 @@ pub struct View {
 impl View {
     /// Plans what clients may read.
     pub async fn open(source: LogSource, options: Options) -> Result<Self, Failure> {
-        let checks_volumes = !source.policy.accept_destroyed;
+        let checks_volumes = source.policy.checks_volumes();
         let mut selection = Selection::of_log(
             source,
             Versions::Newest,

@@ -20,7 +20,7 @@ use pitr_archive::plan::Read;
 use pitr_archive::scratch::Scratch;
 use pitr_archive::snapshots::Snapshot;
 use pitr_archive::states::choose;
-use pitr_archive::verdict::Grade;
+use pitr_archive::verdict::{Gap, Grade};
 use pitr_failure::restore::restore_failure;
 use pitr_failure::{Code, Failure, NextCommand, advice, command};
 use pitr_format::cipher::DataKey;
@@ -37,6 +37,7 @@ use pitr_timeline::snapshot_folders::{self, folder_of};
 use pitr_timeline::snapshot_head::Head;
 use pitr_timeline::states::report::CONTENTS_NOTICE;
 use pitr_timeline::states::{STATES_DIR, store};
+use pitr_timeline::{Consent, Trust};
 use pitr_timeline::{base, doubts};
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -76,6 +77,8 @@ pub struct Export {
     pub to: SharedStorage,
     /// How the copy is encrypted.
     pub encryption: ExportEncryption,
+    /// `--accept-doubts`.
+    pub accept_doubts: bool,
     /// For files on their way.
     pub temp_dir: PathBuf,
     /// Clock, threads, randomness and memory.
@@ -99,6 +102,11 @@ pub struct ExportedSnapshot {
     pub files_there: u64,
     /// How long it took.
     pub seconds: f64,
+    /// Whether the snapshot is proven to equal the cluster at its time.
+    pub verified: bool,
+    /// Why the export is no success, although everything was copied.
+    #[serde(skip)]
+    pub doubt: Option<Failure>,
 }
 
 /// How far it is.
@@ -120,7 +128,8 @@ impl Export {
 
     async fn run_unwatched(&self, copied: &Copied) -> Result<ExportedSnapshot, Failure> {
         let began = Instant::now();
-        let (snapshot, storage) = (self.choose_exact().await?, self.archive.storage());
+        let (snapshot, trust) = self.choose_sound().await?;
+        let storage = self.archive.storage();
         let list = base::read_list(storage, &snapshot).await?;
         let head = snapshot.read_head(storage).await?;
         let (folder, mut meta, key_id) = (snapshot.folder, list.meta, list.key_id);
@@ -189,6 +198,8 @@ impl Export {
             stored_bytes: meta.files.iter().map(|file| file.size).sum(),
             files_there,
             seconds: began.elapsed().as_secs_f64(),
+            verified: trust.is_exact(),
+            doubt: trust.require().err(),
         })
     }
 
@@ -205,7 +216,7 @@ impl Export {
     }
 
     /// The copy has no catalog, so its restores could not report a defect.
-    async fn choose_exact(&self) -> Result<Snapshot, Failure> {
+    async fn choose_sound(&self) -> Result<(Snapshot, Trust), Failure> {
         let archive = &self.archive;
         let state = match self.at {
             Some(at) => choose(archive, &store::read(archive.storage()).await?.states, at).cloned(),
@@ -228,18 +239,20 @@ impl Export {
             )
         };
         let verdict = facts.judge_from(snapshot.origin(archive), snapshot.at);
-        let Some(why) = verdict.gaps().next().map(doubts::describe) else {
-            return Ok(snapshot);
+        let is_defect =
+            |(grade, gap): &&(Grade, Gap)| *grade > Grade::Unproven || gap.cause.change().is_some();
+        let Some((_, defect)) = verdict.findings.iter().find(is_defect) else {
+            let consent = Consent {
+                doubts: self.accept_doubts,
+                ..Consent::default()
+            };
+            return Ok((snapshot, Trust::of(verdict, Some(archive), consent)));
         };
-        let time = time::line(snapshot.at);
-        let what =
-            format!("the snapshot of {time} may differ from the cluster at that time: {why}");
-        if verdict.grade == Grade::Unproven
-            && verdict.gaps().all(|gap| gap.cause.change().is_none())
-        {
-            tracing::warn!("{what}");
-            return Ok(snapshot);
-        }
+        let what = format!(
+            "the snapshot of {} may differ from the cluster at that time: {}",
+            time::line(snapshot.at),
+            doubts::describe(defect)
+        );
         Err(Failure::new(Code::LogNotProven, what)
             .at(&archive.info.uri)
             .effect("nothing was written")

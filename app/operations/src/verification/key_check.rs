@@ -105,7 +105,7 @@ pub async fn run(
             .map_or(0, |origin| origin.based_on.get()),
         keys: restored.count(),
         took: began.elapsed(),
-        is_verified: state.trust(Purpose::Keys).require().is_ok(),
+        is_verified: state.trust(Purpose::Keys).require_no_known_loss().is_ok(),
         difference: None,
     };
     drop(state);

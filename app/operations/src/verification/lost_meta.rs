@@ -24,7 +24,7 @@ pub async fn time_to_verify(timeline: &Timeline, at: Ts) -> Result<Ts, Failure> 
     // The verification reports any other problem of this time.
     let opened = Box::pin(source.open()).await;
     let is_superseded = opened.is_ok_and(|state| {
-        let verdict = state.trust(Purpose::Keys).require();
+        let verdict = state.trust(Purpose::Keys).require_no_known_loss();
         verdict.is_err_and(|failure| failure.what.starts_with(LOST_META))
     });
     Ok(if is_superseded { later } else { at })

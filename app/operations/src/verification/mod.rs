@@ -31,11 +31,12 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use pitr_archive::Archive;
+use pitr_archive::inventory::tail;
 use pitr_format::Ts;
 use pitr_restore_worker::Progress;
 use pitr_timeline::completeness::{LOST_META, Verdict};
 use pitr_timeline::{
-    Begin, CheckedState, KeySelection, LogSource, Purpose, Timeline, last_runs, lineage,
+    Begin, CheckedState, KeySelection, LogSource, Purpose, Timeline, Trust, last_runs, lineage,
 };
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -74,6 +75,11 @@ pub struct Verified {
     pub scan_digest: String,
     /// Whether the archive holds every change up to that point in time.
     pub completeness: Verdict,
+    /// Whether the data is proven to equal that of the cluster.
+    pub verified: bool,
+    /// Why a restore to that moment would exit with 23, although nothing is known to be wrong.
+    #[serde(skip)]
+    pub doubt: Option<Failure>,
     /// What the user of a restore to that moment would have to know.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<Advice>,
@@ -219,7 +225,7 @@ async fn check(
         None => running.await?,
     };
     if live.is_none()
-        && let Err(wrong) = plan.trust(Purpose::Keys).require()
+        && let Err(wrong) = plan.trust(Purpose::Keys).require_no_known_loss()
     {
         if wrong.code == Code::TidbNotVerified || wrong.what.starts_with(LOST_META) {
             return Err(wrong.effect("a restore to this point in time may differ from the cluster"));
@@ -242,7 +248,11 @@ async fn check(
                 " lists the volumes"
             ]));
     }
+    // A comparison with the cluster is a proof of its own.
+    let trust = live.is_none().then(|| plan.trust(Purpose::Keys));
     Ok(Verified {
+        verified: trust.as_ref().is_none_or(Trust::is_exact),
+        doubt: trust.and_then(|trust| trust.require().err()),
         archive: uri.clone(),
         moment: time::show(plan.restored),
         keys: report.expected_scan.count(),
@@ -310,7 +320,10 @@ pub async fn random_moment(timeline: &Timeline) -> Result<Ts, Failure> {
         .map(|stretch| (stretch.from.ts(), stretch.to.ts()));
     let number = timeline.archive().env().random.uuid().as_u128();
     if let Some(at) = choose(&times.collect::<Vec<_>>(), number) {
-        return Ok(at);
+        let facts = &facts.inventory.facts;
+        let end = facts.latest_until(Ts::MAX).unwrap_or(at);
+        let proven = tail::proven_end(timeline.archive(), facts, end).await?;
+        return Ok(at.min(proven.unwrap_or(end)));
     }
     let what = "no point in time in the archive can be restored without data loss";
     let failure = match facts.damaged_snapshots.last() {

@@ -53,7 +53,10 @@ pub fn plan(
         restored_to: result("/restored/tso")
             .and_then(Value::as_u64)
             .map(second_of),
-        verified: result("/verified").and_then(Value::as_bool),
+        verified: match job {
+            JobState::Unverified(..) => Some(false),
+            _ => result("/verified").and_then(Value::as_bool),
+        },
         keys: result("/keys").and_then(Value::as_i64),
         job: Some(job_name(&owner)),
         problem: progress
@@ -151,6 +154,17 @@ mod tests {
         );
         assert_eq!((create, status.phase), (None, Phase::Pending));
         assert_eq!(status.next_step.as_deref(), Some("create it"));
+    }
+
+    #[test]
+    fn an_unproven_restore_is_complete_and_unverified_and_is_not_repeated() {
+        let doubt = Problem::new("PITR1539: no proof", "accept it");
+        let job = JobState::Unverified(json!({"keys": 641}), doubt);
+        let Plan { create, status } = planned(&job);
+        assert_eq!((create, status.phase), (None, Phase::Complete));
+        assert_eq!((status.verified, status.keys), (Some(false), Some(641)));
+        assert_eq!(status.problem.as_deref(), Some("PITR1539: no proof"));
+        assert!(is_finished(&status.conditions));
     }
 
     #[test]

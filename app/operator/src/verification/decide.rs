@@ -27,6 +27,11 @@ pub fn plan(
     now: Timestamp,
 ) -> Plan<VerificationStatus> {
     let owner = Owner::of(verification);
+    // Unlike a restore, a verification has no other result than its verdict.
+    let job = &match job {
+        JobState::Unverified(_, doubt) => JobState::Failed(doubt.clone()),
+        other => other.clone(),
+    };
     let progress = JobProgress::of(job, archive.as_ref().err());
     let create = match (job, archive) {
         (JobState::Absent, Ok(archive)) => {

@@ -146,7 +146,7 @@ impl Session<'_> {
             },
             accept_gaps: start.accept_gaps,
             accept_destroyed: start.accept_destroyed,
-            snapshot_doubt: None,
+            ..Policy::default()
         };
         let when = When::at(begun.restored());
         let plan = timeline.at(&when, &KeySelection::Logged, &policy).await?;

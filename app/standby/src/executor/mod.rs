@@ -195,10 +195,9 @@ impl<'a> Executor<'a> {
         self.seat
             .update(|state| {
                 // A comparison may have proven earlier steps meanwhile.
-                let known = state
-                    .data
-                    .position()
-                    .and_then(|position| position.unproven.clone());
+                let position = state.data.position();
+                step.to.proven_until = position.and_then(|position| position.proven_until);
+                let known = position.and_then(|position| position.unproven.clone());
                 let after = known.as_ref().map_or(from.at, |known| known.after);
                 step.to.unproven = plan::why_unproven(changes)
                     .map(|reason| Unproven {
@@ -294,6 +293,7 @@ async fn position_of(timeline: &Timeline, state: &CheckedState) -> Result<Positi
             evidence::record(timeline.archive(), at, None).await?,
         )),
         take_overs: lineage::take_overs(timeline.archive()),
+        proven_until: None,
         unproven: plan::why_unproven(state).map(|reason| Unproven {
             after: since,
             until: at,

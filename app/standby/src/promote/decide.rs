@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use pitr_archive::inventory::tail;
 use pitr_failure::{Failure, advice, command};
 use pitr_format::Ts;
 use pitr_foundation::cluster::raw_keys::{self, RawKeys};
@@ -15,7 +16,7 @@ use super::reach::Obstacle;
 use super::{Promoter, archive_unreadable, refusal, switchover};
 use crate::cluster::SourceCluster;
 use crate::readiness::{self, Freshness};
-use crate::state::{Cause, Promotion, Request, Role, SourceProof};
+use crate::state::{Cause, Promotion, Request, Role, SourceProof, Unproven};
 use crate::{Source, clients, plan};
 
 pub(super) const STOP_CLIENT: &str = "stop all clients of the standby, and run the command again";
@@ -132,13 +133,20 @@ impl Promoter<'_> {
                 warnings.push(warning);
             }
         }
+        let mut doubts: Vec<_> = data.doubts.into_iter().map(|doubt| doubt.reason).collect();
+        if let Some(unproven) = position.unproven.filter(|_| !options.accept_doubts) {
+            doubts.push(format!(
+                "{}; `--accept-doubts` accepts that",
+                unproven.reason
+            ));
+        }
         Ok(Promotion {
             at: position.at,
             form: Some(match seat.state().role {
                 Role::Requested(request) => request.form,
                 _ => RequestedTime::of(None),
             }),
-            doubts: data.doubts.into_iter().map(|doubt| doubt.reason).collect(),
+            doubts,
             warnings,
             source: idle_since
                 .zip(checked_until)
@@ -196,7 +204,7 @@ impl Promoter<'_> {
             Some(request) => request.at,
             None => self.latest(&timeline).await?,
         };
-        let when = if request.is_none() && Some(at) == self.archive_end {
+        let when = if request.is_none() && Some(at) == self.proven_end.or(self.archive_end) {
             When::default()
         } else {
             When::at(at)
@@ -307,14 +315,26 @@ impl Promoter<'_> {
                 }
                 if needs_verdict {
                     restored.review_schema_changes(&self.standby.temp_dir).await;
-                    match restored.trust(Purpose::Keys).require().err() {
+                    let trust = restored.trust(Purpose::Keys);
+                    match trust.require_no_known_loss().err() {
                         Some(missing) if !self.options.accept_doubts => {
                             return Ok(Some(Obstacle::Inexact(missing.what)));
                         }
                         Some(missing) => {
                             self.seat.add_doubt(Cause::Bypass, missing.what, at).await?
                         }
-                        None => {}
+                        None => {
+                            if let Err(doubt) = trust.require() {
+                                let unproven = Unproven {
+                                    after: plan::snapshot_of(&restored),
+                                    until: at,
+                                    reason: doubt.what,
+                                };
+                                self.seat
+                                    .update(|state| state.data.add_unproven(unproven.clone()))
+                                    .await?;
+                            }
+                        }
                     }
                 }
                 Ok(restored.warnings())
@@ -354,6 +374,10 @@ impl Promoter<'_> {
         base::data_key(timeline.archive()).await?;
         let facts = timeline.inventory(Some(Ts::MAX)).await?.facts;
         self.archive_end = facts.latest_until(Ts::MAX);
+        self.proven_end = match self.archive_end {
+            Some(end) => tail::proven_end(timeline.archive(), &facts, end).await?,
+            None => None,
+        };
         self.lost_end = facts.latest().err().map(|lost| lost.up_to);
         Ok(timeline)
     }

@@ -26,6 +26,7 @@ use pitr_format::Ts;
 use pitr_foundation::cluster::tidb;
 use pitr_foundation::ranges::{self, RawRange};
 use pitr_foundation::time::{self, Point, Shown};
+use pitr_volume::guard;
 use pitr_volume::ranges::{next_chunk_key, setting_key};
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -53,7 +54,7 @@ pub struct PromoteOptions {
     pub timeout: Duration,
     /// Leave the counters of JuiceFS volumes as they are.
     pub keep_counters: bool,
-    /// Promote although a change may have bypassed the log.
+    /// Promote although a change may have bypassed the log, and do not report a lack of proof as a failure.
     pub accept_doubts: bool,
     /// Check and read everything, and change nothing.
     pub dry_run: bool,
@@ -79,7 +80,7 @@ pub struct Promoted {
     /// For a planned switch: the source has committed nothing from this time to `promoted_at`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub source_idle_since: Option<Shown>,
-    /// Whether nothing is known to be wrong with the data.
+    /// Whether the data is proven to be exact.
     pub verified: bool,
     /// Why the data may be wrong.
     pub doubts: Vec<String>,
@@ -126,6 +127,7 @@ pub async fn promote(standby: &Standby, options: &PromoteOptions) -> Result<Prom
         began,
         source_time: seat.state().source_time(clocks.0, clocks.1),
         archive_end: None,
+        proven_end: None,
         lost_end: None,
         source_counts: Readings::new(),
         is_resumed: false,
@@ -143,6 +145,8 @@ struct Promoter<'a> {
     /// When the command began.
     source_time: Ts,
     archive_end: Option<Ts>,
+    /// An earlier time that `latest` means, because the last flushes are unproven.
+    proven_end: Option<Ts>,
     /// A later time that the log has reached, if its checkpoint is missing.
     lost_end: Option<Ts>,
     source_counts: Readings,
@@ -217,7 +221,12 @@ impl Promoter<'_> {
         let own_writes = state
             .volumes
             .keys()
-            .map(|path| ranges::of_key(&next_chunk_key(path)));
+            .flat_map(|path| {
+                guard::all_keys(path)
+                    .into_iter()
+                    .chain([next_chunk_key(path)])
+            })
+            .map(|key| ranges::of_key(&key));
         clients::check_versions(self.seat, &complement(own_writes.collect())).await?;
         let data = self.seat.state().data;
         let mut found = Vec::from_iter(data.doubt(Cause::Client).map(str::to_owned));
@@ -265,7 +274,12 @@ impl Promoter<'_> {
         if self.seat.cluster.has_tidb().await {
             self.warnings.push(tidb::BEFORE_START.to_owned());
         }
-        let (verified, proof) = (promotion.doubts.is_empty(), promotion.source);
+        let data = self.seat.state().data;
+        let is_proven = data
+            .position()
+            .is_none_or(|position| position.unproven.is_none());
+        let verified = promotion.doubts.is_empty() && is_proven;
+        let proof = promotion.source;
         Ok(Promoted {
             promoted_at: time::show(promotion.at),
             archive_end: self.archive_end.map(time::show),

@@ -110,7 +110,7 @@ impl Promoter<'_> {
         }
     }
 
-    /// Returns the end of the archive, or the position if a copy ends before that. Fails if later changes are known to be missing.
+    /// Returns what `latest` means to a restore, or the position if that is later. Fails if later changes are known to be missing.
     pub(super) async fn latest(&self, timeline: &Timeline) -> Result<Ts, Failure> {
         let state = self.seat.state();
         // What a closed archive lacks was the history of a clone.
@@ -152,7 +152,9 @@ impl Promoter<'_> {
                     "specify a complete copy of the archive with `-s`, or accept the loss with `--at {latest}`"
                 ),
             )),
-            _ => Ok(latest),
+            _ => Ok(self
+                .proven_end
+                .map_or(latest, |proven| proven.max(own.unwrap_or_default()))),
         }
     }
 }

@@ -58,6 +58,9 @@ pub struct Position {
     pub take_overs: u64,
     /// The log that was applied without a proof of completeness.
     pub unproven: Option<Unproven>,
+    /// All keys were found to equal a state that is proven up to this time, so earlier doubts about the log no longer count.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub proven_until: Option<u64>,
 }
 
 /// See [`Position::unproven`].
@@ -257,9 +260,17 @@ impl Data {
         self.content = Content::At(step.to);
     }
 
+    /// Records that log which was already applied has no proof.
+    pub(crate) fn add_unproven(&mut self, unproven: Unproven) {
+        if let Content::At(position) | Content::Moving(position, _) = &mut self.content {
+            position.unproven.get_or_insert(unproven);
+        }
+    }
+
     /// Records that all keys equal a state that is proven up to `time`.
     pub(crate) fn prove_until(&mut self, time: Ts) {
         if let Content::At(position) | Content::Moving(position, _) = &mut self.content {
+            position.proven_until = position.proven_until.max(Some(time.get()));
             position.unproven.take_if(|unproven| unproven.until <= time);
             if let Some(unproven) = &mut position.unproven {
                 unproven.after = unproven.after.max(time);

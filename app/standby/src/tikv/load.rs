@@ -53,7 +53,11 @@ pub(super) async fn restore(
         Err(failure) if failure.code == Code::NothingToRestore => return Ok(None),
         restored => restored?,
     };
-    let missing = restored.plan.trust(Purpose::Standby).require().err();
+    let missing = restored
+        .plan
+        .trust(Purpose::Standby)
+        .require_no_known_loss()
+        .err();
     let problem = reason_to_reload(restored.problem.clone(), missing);
     Ok(Some(Loaded {
         keys: restored.log_report().map_or(0, |report| report.keys),
@@ -63,11 +67,11 @@ pub(super) async fn restore(
     }))
 }
 
-/// A standby follows a running job, but a recorded change needs a snapshot. Another load would not recover a lost meta, so the
-/// promotion reports that.
+/// A standby follows a running job, but a recorded change needs a snapshot. Another load would recover neither a lost meta nor
+/// a proof, so the promotion reports those.
 fn reason_to_reload(problem: Option<Failure>, known_missing: Option<Failure>) -> Option<Failure> {
     let needs_reload = |problem: &Failure| match problem.code {
-        Code::TidbNotVerified => false,
+        Code::TidbNotVerified | Code::Unproven => false,
         Code::RestoredAroundGaps => known_missing.is_some(),
         _ => true,
     };

@@ -45,6 +45,7 @@ impl Catalog {
         Judgement {
             warnings: Vec::from_iter(self.list_note()),
             doubt,
+            is_unproven: false,
         }
     }
 

@@ -56,9 +56,9 @@ impl Catalog {
         let mut log = LogSource::at(timeline.clone(), When::at(to));
         log.keys = KeySelection::Ranges(keys.clone());
         log.policy.begin = Begin::After(from);
-        log.policy.accept_gaps = match &self.source {
-            Source::Log(source) => source.policy.accept_gaps,
-            Source::Br { archive, .. } => archive.accept_gaps,
+        (log.policy.accept_gaps, log.policy.accept_doubts) = match &self.source {
+            Source::Log(source) => (source.policy.accept_gaps, source.policy.accept_doubts),
+            Source::Br { archive, .. } => (archive.accept_gaps, archive.accept_doubts),
         };
         (source::without_volumes(log), keys)
     }
@@ -159,15 +159,12 @@ impl Catalog {
     /// the catalog.
     pub fn judge(&self, rows: Option<&CheckedState>) -> Judgement {
         let judged = rows.map(|rows| Judgement::of_rows(rows, &self.records.index_builds()));
-        let Judgement {
-            mut warnings,
-            doubt,
-        } = judged.unwrap_or_default();
-        warnings.retain(|warning| !self.warnings().contains(warning));
-        Judgement {
-            warnings,
-            doubt: doubt.or_else(|| self.judgement.doubt.clone()),
-        }
+        let mut judgement = judged.unwrap_or_default();
+        judgement.merge(self.judgement.clone());
+        judgement
+            .warnings
+            .retain(|warning| !self.warnings().contains(warning));
+        judgement
     }
 }
 

@@ -216,10 +216,12 @@ async fn log_bounds(source: &LogSource, needs_starts: bool) -> Result<Bounds, Fa
     let keys = KeySelection::Ranges(catalog_keys());
     let choice = timeline.choice_for(&source.when, &keys, policy).await?;
     // Later steps pass the resolved time, and get the other warnings again.
-    let of_time = choice
-        .warnings
-        .iter()
-        .filter(|warning| matches!(warning, Warning::Rounded(_) | Warning::StaleCheckpoint(_)));
+    let of_time = choice.warnings.iter().filter(|warning| {
+        matches!(
+            warning,
+            Warning::UnprovenTail { .. } | Warning::StaleCheckpoint(_)
+        )
+    });
     let mut bounds = Bounds {
         starts: Vec::new(),
         end: choice.restored,
@@ -274,7 +276,7 @@ async fn log_bounds(source: &LogSource, needs_starts: bool) -> Result<Bounds, Fa
 
 /// The keys of TiDB belong to no JuiceFS volume, although some contain the byte that ends the name of one.
 pub(super) fn without_volumes(mut source: LogSource) -> LogSource {
-    source.policy.accept_destroyed = true;
+    source.policy.ignores_volumes = true;
     source
 }
 

@@ -38,6 +38,10 @@ pub struct Listing<T> {
     pub total: u64,
     /// What the user has to know, besides the warnings of the catalog.
     pub warnings: Vec<String>,
+    /// Whether the list is proven to be that of the cluster.
+    pub is_exact: bool,
+    /// Why it may not be. The caller returns it after printing the list.
+    pub doubt: Option<Failure>,
 }
 
 /// The names of some columns, with their values as `SELECT` shows them. Bytes that are not text are `0x` and hexadecimal digits.

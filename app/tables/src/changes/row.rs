@@ -70,11 +70,14 @@ pub async fn versions_of_row(
     source.keys = KeySelection::Ranges(ranges.clone());
     let data = open(source, options.clone().with_access(access)).await?;
     let finder = collect(&data, &ranges, period, finder).await?;
-    warnings.extend(catalog.judge(Some(data.plan())).warnings);
+    let mut judgement = catalog.judge(Some(data.plan()));
+    warnings.append(&mut judgement.warnings);
     Ok(Listing {
         entries: finder.newest.into_values().rev().collect(),
         total: finder.total,
         warnings,
+        is_exact: judgement.is_exact(),
+        doubt: judgement.doubt,
     })
 }
 

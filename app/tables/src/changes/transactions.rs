@@ -55,7 +55,8 @@ pub async fn transactions(
     };
     let counter = collect(&data, &ranges_of(&tables), period, counter).await?;
     let (mut entries, total) = unblock(&data, move || counter.largest(limit)).await?;
-    warnings.extend(catalog.judge(Some(data.plan())).warnings);
+    let mut judgement = catalog.judge(Some(data.plan()));
+    warnings.append(&mut judgement.warnings);
     drop(data);
 
     let commits = entries.iter().map(|it| it.committed).collect();
@@ -80,6 +81,8 @@ pub async fn transactions(
         entries,
         total,
         warnings,
+        is_exact: judgement.is_exact(),
+        doubt: judgement.doubt,
     })
 }
 

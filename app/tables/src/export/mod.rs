@@ -110,6 +110,8 @@ pub struct Exported {
     pub warnings: Vec<String>,
     /// Why the rows may differ from those of the cluster. The caller returns it after reporting the result.
     pub doubt: Option<Failure>,
+    /// Whether the files are proven to have the rows of the cluster.
+    pub is_exact: bool,
 }
 
 fn lossy_defaults(table: &Table) -> Vec<String> {
@@ -197,11 +199,18 @@ pub async fn run(
         }
     }
 
-    let of_rows = catalog.judge(state.as_ref());
+    let mut of_rows = catalog.judge(state.as_ref());
+    of_rows.merge(judgement);
+    for (prepared, data) in tables.iter().zip(&data_files) {
+        for what in changed_values(&prepared.written, data) {
+            of_rows.note_changed_values(what);
+        }
+    }
     let mut exported = Exported {
         tables: Vec::new(),
-        warnings: [judgement.warnings, of_rows.warnings].concat(),
-        doubt: of_rows.doubt.or(judgement.doubt),
+        is_exact: of_rows.is_exact(),
+        warnings: of_rows.warnings,
+        doubt: of_rows.doubt,
     };
     let name = FileNames::of_database(&database).schema(schema_files::DATABASE);
     let mut script = LoadScript::new(&database, &name, request.format);
@@ -246,7 +255,7 @@ pub async fn run(
     if request.format.is_loadable() {
         staging.add_text(LOAD_SCRIPT.to_owned(), &script.finish())?;
     }
-    staging.publish(&metadata(selected.at, exported.doubt.is_none()))?;
+    staging.publish(&metadata(selected.at, exported.is_exact))?;
     Ok(exported)
 }
 
@@ -277,13 +286,8 @@ async fn open_rows(
     }
 }
 
-/// How a table that is loaded from its files differs from the original.
-fn warnings_of(
-    table: &Table,
-    names: &FileNames,
-    data: &[DataFile],
-    request: &Request,
-) -> Vec<String> {
+/// The values of a table that its files do not represent exactly.
+fn changed_values(table: &Table, data: &[DataFile]) -> Vec<String> {
     let (name, mut warnings) = (table.name(), Vec::new());
     let retyped: u64 = data.iter().map(|file| file.retyped_documents).sum();
     if retyped > 0 {
@@ -299,6 +303,17 @@ fn warnings_of(
             counted(ambiguous, "TIMESTAMP value")
         ));
     }
+    warnings
+}
+
+/// What else has to be known before a table is loaded from its files.
+fn warnings_of(
+    table: &Table,
+    names: &FileNames,
+    data: &[DataFile],
+    request: &Request,
+) -> Vec<String> {
+    let (name, mut warnings) = (table.name(), Vec::new());
     let invalid: u64 = data.iter().map(|file| file.invalid_dates).sum();
     if invalid > 0 && request.format.is_loadable() {
         warnings.push(format!(

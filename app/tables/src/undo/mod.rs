@@ -51,7 +51,7 @@ use self::script::Script;
 pub use self::selection::{Commit, Selection};
 use crate::changes::spill::Spill;
 use crate::changes::{collect, open, ranges_of, source_of, unblock};
-use crate::{Catalog, Name, Zone};
+use crate::{Catalog, Judgement, Name, Zone};
 
 /// What is undone of the selected changes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -123,6 +123,8 @@ pub struct Written {
     pub warnings: Vec<String>,
     /// Why the rows may differ from those of the cluster. The caller returns it after reporting the result.
     pub doubt: Option<Failure>,
+    /// Whether the SQL is proven to restore the rows of the cluster.
+    pub is_exact: bool,
 }
 
 /// Writes the files, and then reports each conflict. The period of the catalog must extend to the end of the archive.
@@ -140,9 +142,11 @@ pub async fn run(
     let script = Script::create(&request.to, is_private)?;
     let conflicts = conflicts::create(&request.to, is_private)?;
 
-    let data = open(source_of(catalog, &tables, period).await?, options.clone()).await?;
-    let journal = Journal::new(&tables, request, Spill::create(data.scratch_dir())?)?;
-    let mut journal = collect(&data, &ranges_of(&tables), period, journal).await?;
+    let read = Box::pin(scope::with_relatives(catalog, &tables, &mut judgement)).await?;
+    let data = open(source_of(catalog, &read, period).await?, options.clone()).await?;
+    let mut journal = Journal::new(&tables, request, Spill::create(data.scratch_dir())?)?;
+    journal.observe(&read, request.zone.as_ref())?;
+    let mut journal = collect(&data, &ranges_of(&read), period, journal).await?;
     request.selection.require_found(&journal.transactions)?;
     if !request.names.is_empty() {
         let others = scope::other_tables(catalog, &tables, &journal.transactions, options);
@@ -150,7 +154,7 @@ pub async fn run(
     }
     judgement.merge(catalog.judge(Some(data.plan())));
 
-    let is_exact = judgement.doubt.is_none();
+    let is_exact = judgement.is_exact();
     let (journal, mut written) = unblock(&data, move || {
         let times = [since, until, period[1]];
         let written = write_files(&mut journal, script, conflicts, times, is_exact)?;
@@ -159,6 +163,8 @@ pub async fn run(
     .await?;
     conflicts::report(&journal, report)?;
 
+    judgement.add_doubt(written.doubt.take());
+    written.is_exact = judgement.is_exact();
     written.warnings.extend(judgement.warnings);
     written.doubt = judgement.doubt;
     Ok(written)
@@ -186,18 +192,23 @@ fn write_files(
     }
 
     script.begin(times, &edited, is_exact)?;
-    let (tables, notes) = order::write(journal, &mut script)?;
+    let (tables, retyped) = order::write(journal, &mut script)?;
     let counts = tables.values().fold(Counts::default(), Counts::plus);
     conflicts::write(journal, conflicts)?;
     script.publish(&counts)?;
 
-    warnings.extend(notes);
+    let mut of_values = Judgement::default();
+    if let Some(what) = retyped {
+        of_values.note_changed_values(what);
+    }
+    warnings.append(&mut of_values.warnings);
     warnings.extend(scope::warnings_about(journal, &edited));
     Ok(Written {
         counts,
         tables,
         warnings,
-        doubt: None,
+        is_exact: is_exact && of_values.is_exact(),
+        doubt: of_values.doubt,
     })
 }
 

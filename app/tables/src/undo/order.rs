@@ -13,7 +13,8 @@ use prost::Message;
 
 use super::Counts;
 use super::edit::{Change, Decision, Edit, Values};
-use super::journal::{Journal, Outcome};
+use super::journal::{Journal, Outcome, Requirement};
+use super::moves;
 use super::script::Script;
 use super::statements::Statement;
 use super::target::{Target, digest};
@@ -23,17 +24,18 @@ use crate::Name;
 /// The rows that may wait for each other in memory.
 pub(super) const MAX_WAITING: usize = 500_000;
 
-/// Returns the counts of each table that has edits, and warnings.
+/// Returns the counts of each table that has edits, and a description of the values that the SQL cannot restore exactly.
 pub(super) fn write(
     journal: &Journal,
     script: &mut Script,
-) -> Result<(BTreeMap<Name, Counts>, Vec<String>), Failure> {
+) -> Result<(BTreeMap<Name, Counts>, Option<String>), Failure> {
     let mut writer = Writer {
         journal,
         script,
         counts: BTreeMap::new(),
         retyped: 0,
     };
+    moves::block_ambiguous(journal, |journal, edit| Ok(assess(journal, edit)?.decision))?;
     // The order also avoids the collisions that a collation hides from us.
     let phases: [fn(&Edit) -> bool; 3] = [
         |edit| edit.old().is_none(),
@@ -59,7 +61,7 @@ pub(super) fn write(
         let values = counted(writer.retyped, "JSON value");
         format!("dates, times and binary strings in {values} are restored as strings")
     });
-    Ok((counts.collect(), Vec::from_iter(retyped)))
+    Ok((counts.collect(), retyped))
 }
 
 pub(super) fn too_many(target: &Target) -> Failure {
@@ -160,14 +162,21 @@ fn assess<'a>(journal: &'a Journal, edit: &'a Edit) -> Result<Assessment<'a>, Fa
     };
     let mut needed = Vec::new();
     if let Decision::Restore(change) = &found.decision {
-        let (overridden, releasing) = find_holders(journal, edit, change)?;
+        let (mut overridden, releasing) = find_holders(journal, edit, change)?;
         found.follows_release = !releasing.is_empty();
         needed = releasing;
         // Without its parent, a row would refer to nothing, or to a row that has taken the parent's key.
         for value in gained(&target.references, change) {
             needed.extend(journal.parent(&value)?.filter(|key| *key != edit.key));
         }
-        if let Some(decision) = overridden {
+        match journal.check_foreign_keys(edit, change)? {
+            Requirement::Children(children) => needed.extend(children),
+            Requirement::Conflict(time) => {
+                overridden = overridden.or(Some(Decision::Conflict(time)))
+            }
+        }
+        let blocked = moves::blocked_by(journal, edit)?;
+        if let Some(decision) = overridden.or(blocked.map(Decision::Conflict)) {
             (found.decision, needed) = (decision, Vec::new());
         }
     }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use pitr_archive::inventory::{checkpoint, gaps};
+use pitr_archive::inventory::{checkpoint, gaps, tail};
 use pitr_archive::verdict::Origin;
 use pitr_archive::{Archive, Env, PlanError};
 use pitr_failure::restore::plan_failure;
@@ -19,7 +19,9 @@ use pitr_storage::SharedStorage;
 use super::listing::{self, Kind};
 use super::table_backup::{TableBackup, TableBase};
 use super::{Listing, folder_within};
-use crate::{Begin, KeySelection, LogSource, Policy, Timeline, When, archive, base, begin};
+use crate::{
+    Begin, KeySelection, LogSource, Policy, Timeline, Warning, When, archive, base, begin,
+};
 
 /// The folder of the log files, which is not searched for backups.
 const LOG_FOLDER: &str = "v1";
@@ -35,6 +37,8 @@ pub struct BrArchive {
     has_log: bool,
     /// See [`Policy::accept_gaps`].
     pub accept_gaps: bool,
+    /// See [`Policy::accept_doubts`].
+    pub accept_doubts: bool,
 }
 
 impl BrArchive {
@@ -60,6 +64,7 @@ impl BrArchive {
             backups: vec![Arc::new(backup)],
             unconfirmed: BTreeSet::new(),
             has_log: false,
+            accept_doubts: false,
             accept_gaps: false,
         }))
     }
@@ -114,6 +119,7 @@ impl BrArchive {
             backups: backups.into_iter().map(Arc::new).collect(),
             unconfirmed: listing.unwrap_or_default().unconfirmed,
             has_log: true,
+            accept_doubts: false,
             accept_gaps: false,
         }))
     }
@@ -155,6 +161,14 @@ impl BrArchive {
         let printed = times().find(|at| when.point == Some(Point::Instant(at.physical_ms())));
         let at = match printed {
             Some(at) => at,
+            None if matches!(when.point, None | Some(Point::Latest)) => {
+                let end = begin::latest(archive, &facts)?;
+                let proven = tail::proven_end(archive, &facts, end).await?;
+                if let Some(proven) = proven {
+                    tracing::warn!("{}", Warning::UnprovenTail { proven, end });
+                }
+                proven.unwrap_or(end)
+            }
             None => begin::resolve(archive, &facts, when)?,
         };
         let Some(backup) = self.backups.iter().rfind(|backup| backup.ts() <= at) else {
@@ -243,8 +257,9 @@ impl BrArchive {
             policy: Policy {
                 begin,
                 accept_gaps: self.accept_gaps,
-                accept_destroyed: false,
+                accept_doubts: self.accept_doubts,
                 snapshot_doubt,
+                ..Policy::default()
             },
         }
     }

@@ -5,8 +5,9 @@ mod refusal;
 
 use pitr_archive::coverage::{Coverage, Proof, Stretch};
 use pitr_archive::inventory::gaps::of_stretch;
+use pitr_archive::inventory::lost_metas;
 use pitr_archive::verdict::{Cause, Facts, Gap, Grade, Judgement, Origin};
-use pitr_archive::{Archive, Damage, strays};
+use pitr_archive::{Archive, Damage};
 use pitr_failure::Failure;
 use pitr_format::Ts;
 use pitr_format::finding::FindingKind;
@@ -17,12 +18,8 @@ use serde::Serialize;
 
 pub use self::interval::Interval;
 pub use self::refusal::describe_damage;
-use crate::archive::oldest_change;
 use crate::doubts;
 use crate::recovery_window::{ArchiveFacts, DamagedSnapshot};
-
-/// TiKV takes the time in the name of a meta before it closes the files of that flush, so their records may be later.
-const FLUSH_MARGIN_MS: u64 = 60 * 1000;
 
 /// How the failure for a log file without a meta begins. Stored results of verifications are recognized by it.
 pub const LOST_META: &str = "a meta is probably lost";
@@ -80,12 +77,13 @@ pub struct Completeness {
 }
 
 impl Completeness {
-    /// Lists what affects a restore from `first`. The verdict on one from `origin` decides which of that counts. Adds the metas that
-    /// are probably lost to the facts.
+    /// Lists what affects a restore from `first`. The verdict on one from `origin` decides which of that counts.
+    /// `logs_without_meta` is the result of [`lost_metas::add`].
     pub(crate) async fn of(
         archive: &Archive,
         proof: Proof,
-        facts: &mut Facts,
+        logs_without_meta: Vec<String>,
+        facts: &Facts,
         [first, origin]: [Origin; 2],
     ) -> Result<Self, Failure> {
         let mut coverage = proof.objects;
@@ -108,9 +106,7 @@ impl Completeness {
         for interval in &mut unproven {
             interval.reason = Some(doubts::why_unproven(archive, interval.times()));
         }
-        let logs_without_meta = find_logs_without_meta(archive, &unproven, first.at).await?;
 
-        add_lost_metas(facts, archive, &logs_without_meta);
         let findings = facts.judge_from(origin, until);
         for stretch in &uncaptured {
             let gap = of_stretch(stretch, Cause::Uncaptured);
@@ -241,57 +237,9 @@ impl Completeness {
     }
 }
 
-/// Adds a gap for the first log file after each origin that has no meta, and that is older than the supervision by `serve`.
-///
-/// Such a period is never proven, so a warning would not distinguish this evidence of a loss. Under `serve`, chains and seals find a
-/// lost meta, and the usual cause is a store that was killed during a flush. Other stores then log its changes again, which the
-/// names of their metas do not show.
-fn add_lost_metas(facts: &mut Facts, archive: &Archive, logs: &[String]) {
-    let supervised = supervised_since(archive).unwrap_or(Ts::MAX);
-    let mut dated: Vec<_> = logs
-        .iter()
-        .filter_map(|log| Some((oldest_change(log)?, log)))
-        .collect();
-    dated.sort();
-    dated.dedup_by_key(|(at, _)| facts.snapshots.partition_point(|origin| origin.at < *at));
-    for (at, log) in dated.into_iter().filter(|(at, _)| *at <= supervised) {
-        let cause = Cause::LostMeta(log.clone());
-        facts.gaps.push(Gap::new((at.prev(), at), cause));
-    }
-}
-
 /// Whether a part of the log may be older than the supervision by `serve`. Only there a log file without a meta is a failure.
 pub fn has_unsupervised_period(archive: &Archive) -> bool {
-    supervised_since(archive).is_none_or(|since| since > archive.info.log_min())
-}
-
-fn supervised_since(archive: &Archive) -> Option<Ts> {
-    let seals = &archive.catalog().seals;
-    if seals.is_empty() {
-        // Sidecars write no seals. A claim without terms does not record when it was first taken.
-        let first = archive.claim()?.terms.first();
-        return Some(first.map_or(Ts::ZERO, |term| term.from));
-    }
-    Some(seals.from)
-}
-
-/// The log files that begin in an unproven interval and later than `after`, and that no meta can refer to.
-async fn find_logs_without_meta(
-    archive: &Archive,
-    unproven: &[Interval],
-    after: Ts,
-) -> Result<Vec<String>, Failure> {
-    let widened: Vec<_> = unproven
-        .iter()
-        .map(|interval| (interval.after.earlier(FLUSH_MARGIN_MS), interval.up_to))
-        .collect();
-    let is_needed = |oldest: Ts| {
-        let includes = |interval: &Interval| interval.after < oldest && oldest <= interval.up_to;
-        oldest > after && unproven.iter().any(includes)
-    };
-    let mut logs = strays::logs_without_meta(archive, &widened).await?;
-    logs.retain(|log| oldest_change(log).is_none_or(is_needed));
-    Ok(logs)
+    lost_metas::supervised_since(archive).is_none_or(|since| since > archive.info.log_min())
 }
 
 /// Adds the holes that only the catalog knows. TiKV's own log looks complete after it has skipped lost history.
@@ -336,8 +284,13 @@ mod tests {
     async fn a_meta_refers_to_a_log_file_if_its_name_is_at_most_a_minute_older_than_the_interval() {
         let at = |ms: u64| Ts::compose(1_800_000_000_000 + ms, 0);
         let (after, record, up_to) = (at(100_000), at(100_001), at(200_000));
-        let gap = Gap::new((after, up_to), Cause::Unsealed);
-        let unproven = [Interval::of_unproven(&gap, up_to)];
+        let mut proof = Proof::default();
+        proof.objects.until = up_to;
+        proof.objects.unproven.push(Stretch {
+            range: pitr_format::EncodedRange::ALL,
+            from: after,
+            to: up_to,
+        });
         let log = format!("{}1/{}-0.log", log_folder(record), record.get());
 
         for (flush_ts, expected) in [(at(40_000), vec![]), (at(39_999), vec![log.clone()])] {
@@ -355,7 +308,8 @@ mod tests {
             for path in [meta.write(), log.clone()] {
                 storage.put(&path, vec![0_u8].into()).await.unwrap();
             }
-            let found = find_logs_without_meta(timeline.archive(), &unproven, at(0)).await;
+            let (mut facts, origin) = (Facts::default(), Origin::state(at(0)));
+            let found = lost_metas::add(timeline.archive(), &proof, &mut facts, origin).await;
             assert_eq!(found.unwrap(), expected);
         }
     }

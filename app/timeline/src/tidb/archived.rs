@@ -88,7 +88,7 @@ pub(crate) async fn examine(
         && !log.changes_only
         && !log.timeline.is_read_only
         && has_schema_change(&state.trust(Purpose::Keys))
-        && part.trust(Purpose::Schema).require().is_ok()
+        && part.trust(Purpose::Schema).require_no_known_loss().is_ok()
     {
         let note = |catalog: &mut Catalog| catalog.put_logged_ddl(&[(since.get(), at.get())]);
         Box::pin(catalog::record_if_writable(log.timeline.archive(), note)).await;
@@ -159,7 +159,7 @@ fn source_of(state: &CheckedState, log: &LogState, keys: Vec<RawRange>) -> LogSo
             begin,
             accept_gaps: !log.is_complete(),
             accept_destroyed: true,
-            snapshot_doubt: None,
+            ..Policy::default()
         },
     }
 }

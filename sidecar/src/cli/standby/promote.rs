@@ -4,19 +4,23 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use pitr_archive::Env;
 use pitr_cluster::net::pd_address;
 use pitr_daemon::config::SecurityConfig;
 use pitr_failure::{Exit, Failure};
 use pitr_foundation::cluster::Cluster;
 use pitr_foundation::storage::quoted;
+use pitr_foundation::time::Point;
 use pitr_foundation::{StorageUrl, time};
 use pitr_standby::cluster::SourceCluster;
 use pitr_standby::state::State;
 use pitr_standby::{PromoteOptions, Promoted};
+use pitr_timeline::rounded;
 use pitr_timeline::states::names::is_name;
 
 use super::WriterArgs;
 use crate::cli::args::{OutputArgs, optional_point, point_at};
+use crate::cli::restore_checks::finish_promotion;
 use crate::cli::{Outcome, output};
 
 const EXAMPLES: &str = "\
@@ -74,10 +78,11 @@ pub struct Args {
     /// Run all checks and read what the promotion would apply, but change nothing. The exit code is that of the promotion.
     #[arg(long)]
     dry_run: bool,
-    /// Promote although a range delete or another change may have bypassed the log, and exit with 23.
+    /// Promote although a range delete or another change may have bypassed the log, and exit with 23. If the log only lacks a
+    /// proof, the promotion does not need this flag, which then changes its exit code from 23 to 0.
     #[arg(long, conflicts_with = "source_pd", hide_short_help = true)]
     accept_doubts: bool,
-    /// Keep the ID counters of JuiceFS volumes. New files may then overwrite objects that the source wrote after the point in time.
+    /// Leave JuiceFS volumes as they were. They can then delete contents, and overwrite objects that the source wrote after the point in time.
     #[arg(long, hide_short_help = true)]
     keep_counters: bool,
     #[command(flatten)]
@@ -102,8 +107,16 @@ pub(super) async fn run(args: Args) -> Outcome {
     let source = (!args.without_archive)
         .then(|| args.writer.open(&url))
         .transpose();
+    let source = source.map_err(pitr_standby::archive_unreadable)?;
+    if let (Some(source), Some(Ok(Point::Tso(ts))), false) = (
+        &source,
+        args.at.as_deref().map(Point::parse),
+        args.accept_doubts,
+    ) {
+        Box::pin(rounded::refuse(&source.storage, &Env::default(), ts)).await?;
+    }
     let options = PromoteOptions {
-        source: source.map_err(pitr_standby::archive_unreadable)?,
+        source,
         at,
         origin: args.origin().await?,
         timeout: args.timeout,
@@ -111,7 +124,13 @@ pub(super) async fn run(args: Args) -> Outcome {
         accept_doubts: args.accept_doubts,
         dry_run: args.dry_run,
     };
-    let promoted = pitr_standby::promote(&standby, &options).await?;
+    let mut promoted = pitr_standby::promote(&standby, &options).await?;
+    let finished = if args.dry_run {
+        Ok(())
+    } else {
+        let archive = options.source.as_ref();
+        finish_promotion(&mut promoted, &args.writer.pd, archive, args.accept_doubts).await
+    };
     args.output.show(&promoted, || args.text(&promoted))?;
     output::warn_of(
         promoted
@@ -128,18 +147,15 @@ pub(super) async fn run(args: Args) -> Outcome {
     if !promoted.volumes.is_empty() {
         output::say(pitr_foundation::juicefs::EMPTY_CACHES);
     }
-    for volume in &promoted.volumes {
-        let (volume, url, at) = (
-            quoted(volume),
-            quoted(&url.location()?.uri()),
-            promoted.promoted_at.tso,
-        );
-        output::say(&format!(
-            "to check that the bucket has the contents of all files, run `tikv-pitr volumes check --volume {volume} -s {url} --at {at}`"
-        ));
+    for volume in promoted.volumes.iter().filter(|_| !args.keep_counters) {
+        let volume = quoted(volume);
+        output::say(&output::advice(pitr_failure::advice![
+            "once the old volume is permanently unmounted, let this one delete contents: ",
+            pitr_failure::command!["volumes own", Cluster, "--volume {volume}"]
+        ]));
     }
     crate::cli::protection_advice::print("promoted", &args.writer.pd).await;
-    promoted.judge().map(|()| Exit::Ok)
+    promoted.judge().and(finished).map(|()| Exit::Ok)
 }
 
 impl Args {

@@ -1,9 +1,13 @@
 //! Flags and output that the verbs of `tables` share.
 
-use pitr_failure::{Advice, Failure};
+use std::fmt;
+
+use pitr_failure::{Advice, Exit, Failure};
 use pitr_foundation::time::Point;
 use pitr_tables::{Catalog, Since, Source};
 use pitr_timeline::When;
+use schemars::JsonSchema;
+use serde::Serialize;
 
 use crate::cli::output;
 use crate::cli::past_args::PastArgs;
@@ -67,6 +71,33 @@ pub(super) async fn catalog(
     let catalog = Box::pin(Catalog::read(source, since, &past.options())).await?;
     warn(catalog.warnings());
     Ok(catalog)
+}
+
+/// Returns the outcome of a command that has printed its result. `doubt` is that of the rows.
+pub(super) fn finish(
+    doubt: Option<Failure>,
+    catalog: &Catalog,
+    past: &PastArgs,
+    present: &PresentArgs,
+) -> Result<Exit, Failure> {
+    doubt.map_or(Ok(()), Err)?;
+    present.require_reached(catalog.period()[1], past.accepts_doubts())?;
+    Ok(Exit::Ok)
+}
+
+/// One of several documents, with the verdict on all of them.
+#[derive(Debug, Serialize, JsonSchema)]
+pub(in crate::cli) struct Judged<T> {
+    #[serde(flatten)]
+    pub(super) line: T,
+    /// Whether the list is proven to be exact.
+    pub(super) verified: bool,
+}
+
+impl<T: fmt::Display> fmt::Display for Judged<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.line.fmt(f)
+    }
 }
 
 /// Prints warnings about what is read.

@@ -2,7 +2,6 @@
 
 use std::fmt;
 
-use pitr_failure::Exit;
 use pitr_format::Ts;
 use pitr_foundation::time;
 use pitr_tables::Name;
@@ -10,7 +9,7 @@ use pitr_tables::catalog::DdlJob;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::args::{Interval, STATEMENTS_PER_READ, catalog_in, one_line};
+use super::args::{Interval, Judged, STATEMENTS_PER_READ, catalog_in, finish, one_line};
 use crate::cli::args::OutputArgs;
 use crate::cli::output::Lines;
 use crate::cli::past_args::PastArgs;
@@ -81,14 +80,18 @@ pub async fn run(args: Args) -> Outcome {
     }
     jobs.reverse();
     jobs.truncate(args.limit.unwrap_or(usize::MAX));
+    let judgement = catalog.judge(None);
+    let present = &args.interval.present;
+    let verified = judgement.is_exact() && present.is_reached(catalog.period()[1]);
     let mut out = Lines::new(args.output.json);
     for batch in jobs.chunks(STATEMENTS_PER_READ) {
         let statements = catalog.statements(batch).await?;
         for (job, statement) in batch.iter().zip(statements) {
-            out.print(&Line::of(job, catalog.last_time_before(job), statement))?;
+            let line = Line::of(job, catalog.last_time_before(job), statement);
+            out.print(&Judged { line, verified })?;
         }
     }
-    Ok(Exit::Ok)
+    finish(judgement.doubt, &catalog, &args.past, present)
 }
 
 impl Line {

@@ -5,7 +5,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use indicatif::ProgressBar;
-use pitr_failure::Exit;
 use pitr_foundation::plural::counted;
 use pitr_foundation::{storage, time};
 use pitr_restore_worker::Progress;
@@ -14,7 +13,7 @@ use pitr_tables::{Name, Zone};
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::args::{catalog_at, one_line, warn};
+use super::args::{catalog_at, finish, one_line, warn};
 use crate::cli::args::OutputArgs;
 use crate::cli::output::Lines;
 use crate::cli::past_args::PastArgs;
@@ -121,7 +120,9 @@ pub(in crate::cli) struct Total {
     bytes: u64,
     /// The command that loads the files; null for `--format rfc4180`.
     load: Option<String>,
-    /// If false, the rows may differ from those of the cluster, and the exit code is 23.
+    /// Whether the files are proven to have the rows of the cluster.
+    verified: bool,
+    /// The same as `verified`.
     exact: bool,
 }
 
@@ -157,6 +158,7 @@ pub async fn run(args: Args) -> Outcome {
     let exported = progress::drawn(exporting, progress::bytes(), draw).await?;
     warn(&exported.warnings);
 
+    let verified = exported.is_exact && args.present.is_reached(catalog.period()[1]);
     let total = Total {
         at: time::show(selected.at),
         to: request.to.display().to_string(),
@@ -168,14 +170,15 @@ pub async fn run(args: Args) -> Outcome {
             .format
             .is_loadable()
             .then(|| load_command(&request.to)),
-        exact: exported.doubt.is_none(),
+        verified,
+        exact: verified,
     };
     let mut out = Lines::new(args.output.json);
     for table in exported.tables {
         out.print(&Line::Table(table.into()))?;
     }
     out.print(&Line::Total(total))?;
-    exported.doubt.map_or(Ok(Exit::Ok), Err)
+    finish(exported.doubt, &catalog, &args.past, &args.present)
 }
 
 fn load_command(dir: &Path) -> String {

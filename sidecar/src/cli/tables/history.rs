@@ -3,14 +3,13 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use pitr_failure::Exit;
 use pitr_foundation::time;
 use pitr_tables::changes::{self, Listing, ShownRow, describe_tables};
 use pitr_tables::{Catalog, Name};
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::args::{Interval, catalog_in, one_line, warn};
+use super::args::{Interval, Judged, catalog_in, finish, one_line, warn};
 use crate::cli::args::OutputArgs;
 use crate::cli::output::Lines;
 use crate::cli::past_args::PastArgs;
@@ -129,9 +128,14 @@ pub async fn run(args: Args) -> Outcome {
 
 fn print<T>(args: &Args, catalog: &Catalog, listing: Listing<T>, line: fn(T) -> Line) -> Outcome {
     warn(&listing.warnings);
+    let present = &args.interval.present;
+    let verified = listing.is_exact && present.is_reached(catalog.period()[1]);
     let mut out = Lines::new(args.output.json);
     for entry in listing.entries {
-        out.print(&line(entry))?;
+        out.print(&Judged {
+            line: line(entry),
+            verified,
+        })?;
     }
     out.flush();
 
@@ -149,7 +153,7 @@ fn print<T>(args: &Args, catalog: &Catalog, listing: Listing<T>, line: fn(T) -> 
             "note: {limit} of {total} are listed; raise `--limit`, or shorten the period"
         ));
     }
-    Ok(Exit::Ok)
+    finish(listing.doubt, catalog, &args.past, present)
 }
 
 impl From<ShownRow> for Columns {

@@ -2,14 +2,15 @@
 
 use std::fmt;
 
-use pitr_failure::Exit;
 use pitr_foundation::time;
 use pitr_tables::Name;
 use pitr_tables::catalog::{Change, DdlJob, Generation, Kind};
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::args::{Interval, STATEMENTS_PER_READ, catalog_at, catalog_in, one_line};
+use super::args::{
+    Interval, Judged, STATEMENTS_PER_READ, catalog_at, catalog_in, finish, one_line,
+};
 use crate::cli::args::OutputArgs;
 use crate::cli::diff::shell_word;
 use crate::cli::output::Lines;
@@ -96,16 +97,20 @@ pub async fn run(args: Args) -> Outcome {
         let [from, to] = catalog.period().map(time::line);
         output::say(&format!("nothing was found between {from} and {to}"));
     }
+    let judgement = catalog.judge(None);
+    let present = &args.interval.present;
+    let verified = judgement.is_exact() && present.is_reached(catalog.period()[1]);
     let mut out = Lines::new(args.output.json);
     for batch in listed.chunks(STATEMENTS_PER_READ) {
         let jobs: Vec<_> = batch.iter().copied().filter_map(job_of).collect();
         let mut statements = catalog.statements(&jobs).await?.into_iter();
         for generation in batch {
             let statement = job_of(generation).and_then(|_| statements.next());
-            out.print(&Line::of(generation, statement))?;
+            let line = Line::of(generation, statement);
+            out.print(&Judged { line, verified })?;
         }
     }
-    Ok(Exit::Ok)
+    finish(judgement.doubt, &catalog, &args.past, present)
 }
 
 fn job_of(generation: &Generation) -> Option<&DdlJob> {

@@ -3,7 +3,6 @@
 use std::fmt;
 use std::path::PathBuf;
 
-use pitr_failure::Exit;
 use pitr_format::Ts;
 use pitr_foundation::plural::counted;
 use pitr_foundation::time::{self, Point};
@@ -12,7 +11,7 @@ use pitr_tables::{Name, Since, Zone};
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::args::{catalog, one_line, warn};
+use super::args::{catalog, finish, one_line, warn};
 use super::history::Columns;
 use crate::cli::Outcome;
 use crate::cli::args::OutputArgs;
@@ -106,7 +105,9 @@ pub(in crate::cli) enum Line {
         already_restored: u64,
         /// The tables that the undone changes have reached.
         tables: Vec<String>,
-        /// If false, the archive may lack changes, and the exit code is 23.
+        /// Whether the SQL is proven to restore the rows of the cluster.
+        verified: bool,
+        /// The same as `verified`.
         exact: bool,
     },
 }
@@ -168,6 +169,7 @@ pub async fn run(args: Args) -> Outcome {
     warn(&written.warnings);
 
     let ([since, until], counts) = (request.selection.period(), written.counts);
+    let verified = written.is_exact && args.present.is_reached(catalog.period()[1]);
     out.print(&Line::Total {
         since: time::show(since),
         until: time::show(until),
@@ -180,9 +182,10 @@ pub async fn run(args: Args) -> Outcome {
             .then(|| undo::conflicts_path(&request.to).display().to_string()),
         already_restored: counts.already_restored,
         tables: written.tables.keys().map(Name::to_string).collect(),
-        exact: written.doubt.is_none(),
+        verified,
+        exact: verified,
     })?;
-    written.doubt.map_or(Ok(Exit::Ok), Err)
+    finish(written.doubt, &catalog, past, &args.present)
 }
 
 impl fmt::Display for Line {

@@ -15,6 +15,7 @@ use pitr_timeline::Timeline;
 use pitr_timeline::recovery_window::ArchiveFacts;
 use serde_json::Value;
 
+use super::readers::is_only_unproven;
 use super::scene::{Point, Scene, block_on, connect, open};
 use crate::command::{Ran, tikv_pitr};
 use crate::system::{Client, Cluster, Sidecar};
@@ -47,6 +48,7 @@ fn answer(consumer: &'static str, grades: &[Grade], output: impl ToString) -> An
 fn of_command(consumer: &'static str, ran: &Ran, on_success: &[Grade]) -> Answer {
     let grades = match ran.code {
         0 => on_success,
+        23 if is_only_unproven(ran) => &[Unproven],
         23 => &[Inexact],
         2 | 10 | 11 | 20 | 22 => &[Refused],
         _ => NEVER_RIGHT,
@@ -59,22 +61,22 @@ fn of_command(consumer: &'static str, ran: &Ran, on_success: &[Grade]) -> Answer
 }
 
 fn has_warning(ran: &Ran) -> bool {
-    // Any TSO can look rounded by chance.
-    ran.stderr
-        .lines()
-        .any(|line| line.contains("WARN") && !line.contains("looks rounded"))
+    ran.stderr.contains("WARN")
 }
 
-fn of_data(consumer: &'static str, ran: &Ran, is_equal: bool) -> Answer {
-    let is_unproven = ["completeness is unknown", "\"completeness\": \"unknown\""]
-        .iter()
-        .any(|text| ran.stdout.contains(text) || ran.stderr.contains(text));
-    let grades = match (is_equal, is_unproven) {
-        (true, false) => &[Exact],
-        (true, true) => &[Unproven],
-        (false, _) => NEVER_RIGHT,
-    };
-    of_command(consumer, ran, grades)
+/// No hazard that leaves a time unproven changes its data, so a reader has to deliver that too.
+fn of_data(consumer: &'static str, ran: &Ran, is_equal: impl FnOnce() -> bool) -> Answer {
+    let is_delivered = ran.code == 0 || (ran.code == 23 && is_only_unproven(ran));
+    let says_verified = ran.stdout.contains("\"verified\": true");
+    let is_wrong = is_delivered && !is_equal();
+    if is_wrong || (says_verified && ran.code != 0) {
+        return answer(
+            consumer,
+            NEVER_RIGHT,
+            format!("{}{}", ran.stderr, ran.stdout),
+        );
+    }
+    of_command(consumer, ran, &[Exact])
 }
 
 fn has_data(cluster: &Cluster, point: &Point) -> bool {
@@ -84,13 +86,14 @@ fn has_data(cluster: &Cluster, point: &Point) -> bool {
 pub fn restore(url: &str, at: &str, point: &Point) -> Answer {
     let target = Cluster::start();
     let ran = target.run(&["restore", "point", "--json", "-s", url, "--at", at]);
-    let is_equal = ran.code == 0 && ran.json()["verified"] == true && has_data(&target, point);
-    of_data("restore point", &ran, is_equal)
+    of_data("restore point", &ran, || has_data(&target, point))
 }
 
 pub fn verify_restore(url: &str, at: &str, point: &Point) -> Answer {
     let ran = tikv_pitr(&["verify", "restore", "--json", "-s", url, "--at", at]);
-    of_data("verify restore", &ran, ran.stdout.contains(&point.digest()))
+    of_data("verify restore", &ran, || {
+        ran.stdout.contains(&point.digest())
+    })
 }
 
 fn scan(url: &str, at: &str, point: &Point) -> Answer {
@@ -99,11 +102,7 @@ fn scan(url: &str, at: &str, point: &Point) -> Answer {
     let is_equal = keys
         .map(|key| key.trim_matches('"'))
         .eq(point.keys.iter().copied());
-    // An inexact state can be right by chance.
-    if has_warning(&ran) && !ran.stderr.contains("completeness is unknown") {
-        return of_command("scan", &ran, &[Inexact]);
-    }
-    of_data("scan", &ran, is_equal)
+    of_data("scan", &ran, || is_equal)
 }
 
 /// The restore that `pitr-restore-worker` documents.
@@ -158,7 +157,7 @@ pub fn of_latest(url: &str, point: &Point) -> Vec<Answer> {
             of_command(
                 "PastView",
                 &ran,
-                if is_recent { OFFERED } else { NEVER_RIGHT },
+                if is_recent { &[Exact] } else { NEVER_RIGHT },
             )
         }
         Err(problem) => answer("PastView", &[Refused], problem.what),
@@ -261,11 +260,7 @@ pub fn promote(standby: &Cluster, point: &Point) -> Answer {
     if ran.code == 11 {
         return answer("standby promote", NOT_OFFERED, ran.stderr);
     }
-    of_data(
-        "standby promote",
-        &ran,
-        ran.code == 0 && has_data(standby, point),
-    )
+    of_data("standby promote", &ran, || has_data(standby, point))
 }
 
 fn offered(is_offered: bool) -> &'static [Grade] {
@@ -275,12 +270,10 @@ fn offered(is_offered: bool) -> &'static [Grade] {
 /// Whether new writes are protected. `is_fault`: whether `/healthz` has to fail if they are not.
 pub fn monitors(scene: &Scene, sidecar: &Sidecar, is_fault: bool) -> Vec<Answer> {
     let of_text = |consumer, is_protected: bool, text: &str| {
-        let grade = if is_protected {
-            if text.contains("is unproven") || text.contains("\"unproven\"") {
-                Unproven
-            } else {
-                Exact
-            }
+        let grade = if text.contains("is unproven") || text.contains("\"unproven\"") {
+            Unproven
+        } else if is_protected {
+            Exact
         } else if text.contains("would differ") || text.contains("\"inexact\"") {
             Inexact
         } else {
@@ -304,10 +297,18 @@ pub fn monitors(scene: &Scene, sidecar: &Sidecar, is_fault: bool) -> Vec<Answer>
         .lines()
         .find(|line| line.starts_with("tikv_pitr_protected{"))
         .unwrap();
+    // A doubt that is not being settled is a fault.
+    let status = scene.cluster.run(&["status"]);
+    let is_unsettled = status.code != 0 && status.stdout.contains("is unproven");
+    let of_protection = |is_protected| match (is_unsettled, is_protected) {
+        (true, true) => NEVER_RIGHT,
+        (true, false) => &[Unproven][..],
+        (false, _) => offered(is_protected),
+    };
     let of_health = if health.ends_with("\r\n\r\nok\n") {
-        OFFERED
+        of_protection(true)
     } else if health.starts_with("HTTP/1.1 503") == is_fault {
-        NOT_OFFERED
+        of_protection(false)
     } else {
         NEVER_RIGHT
     };
@@ -323,7 +324,7 @@ pub fn monitors(scene: &Scene, sidecar: &Sidecar, is_fault: bool) -> Vec<Answer>
         answer("/healthz", of_health, health),
         answer(
             "the operator",
-            offered(trouble.is_none()),
+            of_protection(trouble.is_none()),
             format!("{trouble:?}"),
         ),
     ]

@@ -161,8 +161,7 @@ impl Trial {
                     "--to",
                     &Storage::new().url(),
                 ]);
-                let is_reported =
-                    ran.stderr.contains("may differ") && (ran.code != 0 || expected == Unproven);
+                let is_reported = ran.stderr.contains("may differ") && ran.code != 0;
                 return Vec::from_iter((!is_reported).then(|| "law 2: it was exported".to_owned()));
             }
             Step::Truncated if is_wrong && has_state => drop(scene.run(TRUNCATE).json()),

@@ -267,7 +267,7 @@ fn an_unreadable_archive_and_a_stopped_log_are_reported_before_a_flush_fails() {
 
     scene
         .cluster
-        .run(&["log", "stop", "--task-name", "t", "--json"])
+        .run(&["log", "stop", "--wait", "0s", "--task-name", "t", "--json"])
         .json();
     wait_until("/healthz fails", || {
         let health = sidecar.page("/healthz");

@@ -20,7 +20,7 @@ macro_rules! listed {
 }
 pub(super) use listed;
 
-listed!(Reader: Gaps, Restore, VerifyRestore, Scan, Library, Pin, NewState, Promotion);
+listed!(Reader: Gaps, Restore, VerifyRestore, Scan, Get, Diff, Library, Pin, NewState, Promotion);
 
 const ANY: &[Grade] = &[Exact, Unproven, Inexact, Refused];
 
@@ -41,11 +41,17 @@ fn has_doubt(ran: &Ran) -> bool {
         .any(|sign| ran.stderr.contains(sign) || ran.stdout.contains(sign))
 }
 
-/// The grade that a restore reports by its exit code and its warnings.
+/// Whether a command that exits with 23 says that the data only lacks a proof.
+pub fn is_only_unproven(ran: &Ran) -> bool {
+    ran.stderr.contains("PITR1539") || ran.stderr.contains("`--accept-doubts` accepts that")
+}
+
+/// The grade that a reader reports by its exit code.
 pub fn grade_of(ran: &Ran) -> Grade {
     match ran.code {
-        0 if has_doubt(ran) => Unproven,
+        0 if has_doubt(ran) => panic!("a success with a doubt: {}", ran.stderr),
         0 => Exact,
+        23 if is_only_unproven(ran) => Unproven,
         23 => Inexact,
         2 | 10 | 11 | 20 | 22 => Refused,
         other => panic!("exit {other}: {}", ran.stderr),
@@ -69,6 +75,10 @@ impl Reader {
             ]),
             (Reader::VerifyRestore, _) => run(&["verify", "restore"]),
             (Reader::Scan, _) => run(&["scan"]),
+            (Reader::Get, _) => run(&["get", "b"]),
+            (Reader::Diff, _) => {
+                tikv_pitr(&["diff", "-s", &url, "--since", &time, "--until", &time])
+            }
             (Reader::Pin, _) => run(&["keep", "probe"]),
             (Reader::NewState, _) => run(&["keep", "probe", "--only"]),
             (Reader::Promotion, Some(standby)) => {
@@ -80,12 +90,21 @@ impl Reader {
                 return (answer.grades, answer.output);
             }
         };
+        // A pin delivers no data, so it only warns.
+        if self == Reader::Pin && ran.code == 0 && has_doubt(&ran) {
+            return (vec![Unproven, Inexact], ran.stderr);
+        }
+        // That a key had no value is an exact answer too.
+        if self == Reader::Get && ran.stderr.contains("PITR1416") {
+            return (vec![Exact], ran.stderr);
+        }
         let grades = match (self, grade_of(&ran)) {
-            (Reader::Gaps, Exact | Unproven) => {
-                let report: Value = ran.json();
-                vec![serde_json::from_value(report["verdict"].clone()).unwrap()]
+            (Reader::Gaps, grade @ (Exact | Unproven | Inexact)) => {
+                let report: Value = serde_json::from_str(&ran.stdout).unwrap();
+                assert_eq!(report["verdict"], serde_json::json!(grade), "{report}");
+                assert_eq!(report["verified"], grade == Exact, "{report}");
+                vec![grade]
             }
-            (Reader::Scan | Reader::Pin, Unproven) => vec![Unproven, Inexact],
             (Reader::NewState, Refused | Inexact) => vec![Unproven, Inexact, Refused],
             // A promotion cannot be undone, so it asks for consent wherever a change may have bypassed the log.
             (Reader::Promotion, Refused) if ran.stderr.contains("without the unlogged changes") => {

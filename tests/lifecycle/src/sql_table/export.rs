@@ -11,7 +11,7 @@ use pitr_tables::{Catalog, Since};
 use pitr_timeline::{LogSource, When};
 
 use super::{Rows, table_name};
-use crate::answers::{Answer, Data, require_cause, state_of};
+use crate::answers::{Answer, Data, reports_loss, require_cause, state_of};
 use crate::oracle::{Quality, Selection};
 use crate::steps::Time;
 use crate::{Invariant, Reply, Violation, World};
@@ -135,7 +135,8 @@ impl World {
             // The caller compares the files.
             data: Data::Pairs(state_of(&self.model, KEYS, selected.at)),
             warnings: [catalog.warnings(), &exported.warnings[..]].concat(),
-            is_inexact: exported.doubt.is_some(),
+            is_inexact: reports_loss(exported.doubt.as_ref()),
+            is_success: exported.doubt.is_none(),
         };
         Ok((answer, catalog))
     }

@@ -11,7 +11,7 @@ use pitr_tables::{Catalog, Since, changes};
 use pitr_timeline::{LogSource, When};
 
 use super::{Rows, SqlTable, table_name};
-use crate::answers::require_cause;
+use crate::answers::{reports_loss, require_cause};
 use crate::steps::Time;
 use crate::{Invariant, Reply, Violation, World};
 
@@ -158,7 +158,7 @@ impl World {
             Ok(())
         });
         let is_inexact = match Box::pin(writing).await {
-            Ok(written) => written.doubt.is_some(),
+            Ok(written) => reports_loss(written.doubt.as_ref()),
             Err(failure) if failure.code == Code::NoChangedRows => !listing.warnings.is_empty(),
             Err(failure) => return Err(failure),
         };

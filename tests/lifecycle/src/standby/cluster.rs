@@ -405,7 +405,7 @@ impl Lease for ModelCluster {
                 .write_to(self, Writing::default(), options, Arc::default())
                 .await?;
             Ok(Some(Loaded {
-                problem: state.trust(Purpose::Standby).require().err(),
+                problem: state.trust(Purpose::Standby).require_no_known_loss().err(),
                 state,
                 keys: 0,
                 volumes: Vec::new(),

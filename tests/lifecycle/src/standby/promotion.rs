@@ -355,7 +355,9 @@ impl World {
         {
             return differs("a write of the source is lost");
         }
-        if promoted.judge().is_err() {
+        // A lack of proof needs no consent, and the data is checked like any other.
+        let is_only_unproven = |doubt: &String| doubt.ends_with("`--accept-doubts` accepts that");
+        if !promoted.doubts.iter().all(is_only_unproven) {
             self.counts.get_mut().warned += 1;
             let has_consent = flags.accept_doubts
                 || flags.without_archive
@@ -365,6 +367,10 @@ impl World {
             } else {
                 differs("doubts without consent")
             };
+        }
+        let is_success = promoted.judge().is_ok();
+        if is_success && !promoted.verified && !flags.accept_doubts {
+            return Invariant::SuccessIsExact.violated(format!("{flags:?} gives {promoted:?}"));
         }
         self.counts.get_mut().exact += 1;
         let warns_of = |text| {

@@ -225,7 +225,7 @@ fn released_archive() -> World {
         .storage
         .contents()
         .objects
-        .retain(|path, _| !path.starts_with(CATALOG_DIR));
+        .retain(|path, _| !path.starts_with(CATALOG_DIR) && path != ADDITIONS);
     world
 }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use pitr_archive::seals::Sealer;
 use pitr_archive::verdict::Grade;
-use pitr_archive::{Archive, Env, Window, meta_index, plan};
+use pitr_archive::{Archive, Env, PlanError, Window, meta_index, plan};
 use pitr_copy::{Copier, Options};
 use pitr_failure::{Code, Exit, Failure};
 use pitr_format::claim::{self, CLAIM_DIR};
@@ -18,11 +18,12 @@ use pitr_lifecycle::{Setup, Step, World};
 use pitr_operations::log::lost_history;
 use pitr_operations::snapshot::{derived_snapshot, due};
 use pitr_operations::verification::lost_meta;
+use pitr_restore_worker::State;
 use pitr_timeline::assessment::find_gaps;
 use pitr_timeline::completeness::{Completeness, Verdict};
 use pitr_timeline::last_runs::{self, Kind, LastRun};
 use pitr_timeline::restore_time::ReadAmounts;
-use pitr_timeline::{LogSource, Timeline, When};
+use pitr_timeline::{LogSource, Purpose, Timeline, When};
 
 /// A log with one write in each flush.
 fn log(flushes: &[Sealing]) -> World {
@@ -60,9 +61,10 @@ fn gaps(world: &World) -> Completeness {
         .completeness
 }
 
-/// The warnings of a reader of the latest time.
+/// The warnings of a reader of the end of the log.
 fn open(world: &World) -> Result<String, Failure> {
-    let state = world.block_on(LogSource::whole(timeline(world)).open())?;
+    let source = LogSource::at(timeline(world), When::at(world.checkpoint));
+    let state = world.block_on(source.open())?;
     Ok(state.warnings().iter().map(ToString::to_string).collect())
 }
 
@@ -299,11 +301,88 @@ fn a_time_without_a_seal_is_unknown_and_its_log_file_without_a_meta_is_named() {
     assert_eq!(missing_changes(&world, world.checkpoint), None);
 }
 
-/// Why a restore to this time is not verified.
+#[test]
+fn latest_is_the_newest_proven_time_unless_many_flushes_are_unproven() {
+    let latest = |world: &World| {
+        let state = world
+            .block_on(LogSource::whole(timeline(world)).open())
+            .unwrap();
+        let warnings: String = state.warnings().iter().map(ToString::to_string).collect();
+        (
+            state.restored,
+            state.trust(Purpose::Keys).require(),
+            warnings,
+        )
+    };
+    let mut world = log(&[Sealing::AtOnce; 2]);
+    let sealed = world.checkpoint;
+    let unsealed = [Step::Write(70), Step::FlushSealed(Sealing::Later)];
+    world.run(&unsealed).unwrap();
+    world.run(&unsealed).unwrap();
+
+    let (at, outcome, warnings) = latest(&world);
+    assert_eq!((at, outcome), (sealed, Ok(())));
+    assert!(
+        warnings.contains(&world.checkpoint.to_string()),
+        "{warnings}"
+    );
+    assert_eq!(library_state(&world, None).unwrap(), (sealed, Grade::Exact));
+    let assessed = world
+        .block_on(find_gaps(&timeline(&world), &When::default()))
+        .unwrap();
+    assert_eq!(assessed.grade(), Grade::Exact);
+
+    while world.checkpoint.earlier(60_000) < sealed {
+        world.run(&unsealed).unwrap();
+    }
+    let (at, outcome, _) = latest(&world);
+    assert_eq!(
+        (at, outcome.unwrap_err().code),
+        (world.checkpoint, Code::Unproven)
+    );
+}
+
+#[test]
+fn a_log_that_only_br_ran_is_unproven_until_the_user_accepts_that() {
+    let world = log(&[Sealing::Later; 3]);
+    for claim in paths(&world, CLAIM_DIR) {
+        world.storage.contents().objects.remove(&claim);
+    }
+    let mut source = LogSource::whole(timeline(&world));
+    let state = world.block_on(source.open()).unwrap();
+    assert_eq!(state.restored, world.checkpoint);
+    let trust = state.trust(Purpose::Keys);
+    for failure in [trust.require(), trust.require_before_use()].map(Result::unwrap_err) {
+        assert_eq!(failure.exit(), Exit::Unverified);
+        assert!(
+            failure.what.starts_with("nothing is known to be wrong"),
+            "{failure}"
+        );
+        assert!(failure.action.contains("--accept-doubts"), "{failure}");
+    }
+
+    source.policy.accept_doubts = true;
+    let trust = world.block_on(source.open()).unwrap().trust(Purpose::Keys);
+    assert_eq!(trust.require().and(trust.require_before_use()), Ok(()));
+    assert!(!trust.is_exact());
+}
+
+/// The time and the grade of the state that the library opens.
+fn library_state(world: &World, at: Option<Ts>) -> Result<(Ts, Grade), PlanError> {
+    let archive = timeline(world).archive().clone();
+    let temp = tempfile::tempdir().unwrap();
+    let state = match at {
+        Some(at) => world.block_on(State::at(&archive, at, temp.path()))?,
+        None => world.block_on(State::latest(&archive, temp.path()))?,
+    };
+    Ok((state.time(), state.verdict().grade))
+}
+
+/// Why a restore to this time is known to be wrong.
 fn missing_changes(world: &World, at: Ts) -> Option<Failure> {
     let source = LogSource::at(timeline(world), When::at(at));
     let state = world.block_on(source.open()).unwrap();
-    state.trust(pitr_timeline::Purpose::Keys).require().err()
+    state.trust(Purpose::Keys).require_no_known_loss().err()
 }
 
 #[test]
@@ -333,6 +412,12 @@ fn a_log_file_without_a_meta_leaves_a_restore_unverified_if_it_is_older_than_the
     assert_eq!(lost.exit(), Exit::Unverified);
     assert!(lost.what.contains(&gaps(&world).logs_without_meta[0]));
     assert_eq!(missing_changes(&world, before), None);
+    let refused = library_state(&world, Some(end)).unwrap_err().to_string();
+    assert!(refused.contains("a meta is probably lost"), "{refused}");
+    assert_eq!(
+        library_state(&world, Some(before)).unwrap().1,
+        Grade::Unproven
+    );
 
     // `serve` takes over the log later.
     let round = Round {

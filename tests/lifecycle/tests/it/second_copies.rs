@@ -184,7 +184,7 @@ fn the_backup_of_the_findings_is_written_once_and_expires_with_the_log() {
     };
 
     // Times before the log, which change no verdict. The model fails a pass that overwrites an object.
-    for (from, successors) in [(1, 0), (3, 1), (5, 1)] {
+    for from in [1, 3, 5] {
         let times = (Ts::new(from), Ts::new(from + 1));
         let finding = Finding::new(FindingKind::Unmonitored, times, "");
         let add = |catalog: &mut Catalog| catalog.put_finding(&finding);
@@ -192,7 +192,7 @@ fn the_backup_of_the_findings_is_written_once_and_expires_with_the_log() {
         world.block_on(adding).unwrap();
 
         world.run(&pass).unwrap();
-        assert_eq!(backup(), (1, successors));
+        assert_eq!(backup(), (0, 1));
     }
 
     world.run(&[Step::RetainCopy(Time::End)]).unwrap();
