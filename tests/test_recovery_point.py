@@ -62,7 +62,6 @@ class RecoveryPoint(unittest.TestCase):
 
     def test_a_new_log_is_protected_before_its_first_regular_flush(self) -> None:
         commit(self.client, {b"key": b"value"})
-        # Without a retention period, no later flush is requested.
         self.serve()
 
         def is_protected() -> bool:
@@ -77,13 +76,14 @@ class RecoveryPoint(unittest.TestCase):
         for file in self.archive.glob("tikv-pitr/catalog/**/*"):
             with contextlib.suppress(IsADirectoryError):
                 file.unlink()
+        (self.archive / "tikv-pitr/catalog-additions").unlink()
 
         auto = "--set=log-backup.max-flush-interval=auto"
         for flags, seconds, limit in [
             (["--retention=7d"], 180, "older_archive"),
             (["--retention=7d", auto], 5, "minimum"),
             (["--retention=90d", auto], 34, "object_budget"),
-            ([auto], 180, "no_retention"),
+            ([auto], 5, "minimum"),
             (["--retention=7d", "--set=log-backup.max-flush-interval=3m"], 180, "setting"),
         ]:
             process = self.serve(*flags)

@@ -29,8 +29,9 @@ class Recorded(unittest.TestCase):
             packed.extractall(self.folder)
         self.log, self.runs = self.folder / self.kind / "log", 0
 
-    def export(self, name: str, *flags: str) -> tuple[int, str, dict[str, bytes]]:
-        """Returns the exit code, the messages and the files."""
+    def export(self, name: str, *flags: str, accepts_doubts: bool = True) -> tuple[int, str, dict[str, bytes]]:
+        """Returns the exit code, the messages and the files. A recording has ended and has built an index, so it is unproven."""
+        flags += ("--accept-doubts",) * accepts_doubts
         self.runs += 1
         to = self.folder / f"export-{self.runs}"
         command = [str(TARGET / "tikv-pitr"), "tables", "export", name, "--to", str(to), "-s", f"local://{self.log}", *flags]
@@ -50,8 +51,9 @@ class Export(Recorded):
             self.assertRegex(messages, rf"{database}\.t\b.*--at \d{{18}}")
 
     def test_an_ingest_that_is_attributed_to_an_index_build_is_reported(self) -> None:
-        code, messages, _ = self.export("shop.orders")
-        self.assertEqual(code, 0, messages)
+        code, messages, files = self.export("shop.orders", "--at", "latest", accepts_doubts=False)
+        self.assertEqual(code, UNVERIFIED, messages)
+        self.assertIn(b"Not verified", files["metadata"])
         self.assertIn("If an unregistered import also ran then, its rows are missing", messages)
 
         # This table was dropped before the index was built.
@@ -59,17 +61,24 @@ class Export(Recorded):
         self.assertEqual(code, 0, messages)
         self.assertNotIn("unregistered import", messages)
 
-    def test_accounts_are_private_and_other_tables_follow_the_umask(self) -> None:
+    def test_accounts_are_private_and_other_tables_are_closed_to_others(self) -> None:
         self.addCleanup(os.umask, os.umask(0o022))
-        for name, modes in ("mysql.user", {0o700, 0o600}), ("shop.orders", {0o755, 0o644}):
+        for name, modes in ("mysql.user", {0o700, 0o600}), ("shop.orders", {0o750, 0o640}):
             code, messages, _ = self.export(name)
             self.assertEqual(code, 0, messages)
             to = self.folder / f"export-{self.runs}"
             self.assertEqual({stat.S_IMODE(path.stat().st_mode) for path in (to, *to.iterdir())}, modes, name)
 
+    def test_an_export_of_the_present_is_unverified_if_the_log_has_ended(self) -> None:
+        code, messages, files = self.export("ddl_drop_table.t", accepts_doubts=False)
+        self.assertEqual(code, UNVERIFIED, messages)
+        self.assertIn("the last changes may be missing", messages)
+        self.assertIn(b"INSERT", b"".join(files.values()))
+
     def test_json_values_that_lose_their_types_are_reported(self) -> None:
-        code, messages, _ = self.export("types.documents")
-        self.assertEqual(code, 0, messages)
+        code, messages, files = self.export("types.documents")
+        self.assertEqual(code, UNVERIFIED, messages)
+        self.assertIn(b"Not verified", files["metadata"])
         self.assertIn("JSON values are written as strings", messages)
 
     def test_the_largest_element_of_a_vector_has_digits_that_tidb_accepts(self) -> None:
@@ -114,7 +123,7 @@ class StockBr(Recorded):
 
     def test_damage_that_hides_the_job_of_a_new_table_is_reported_as_damage(self) -> None:
         source = ["-s", f"local://{self.log}", "--snapshot", f"local://{self.log.parent / 'full'}"]
-        listed = subprocess.check_output([str(TARGET / "tikv-pitr"), "tables", "ls", "shop.orders", "--json", *source], timeout=600)
+        listed = subprocess.check_output([str(TARGET / "tikv-pitr"), "tables", "ls", "shop.orders", "--json", "--accept-doubts", *source], timeout=600)
         # The job has not ended at this time, so the export searches the later log for it.
         created = json.loads(listed)["created"]["tso_str"]
         code, messages, _ = self.export_with_backup("shop.orders", "--at", created)

@@ -7,6 +7,7 @@
 //! The updates of one process run one at a time, so they do not depend on the condition. Those of different processes do.
 
 mod generations;
+mod loss;
 
 use pitr_env::{Clock, back_off};
 use pitr_format::catalog::{self, ADDITIONS, CATALOG_DIR, CURRENT, Catalog, CatalogError};
@@ -15,6 +16,8 @@ use pitr_storage::{Storage, StorageError, empty_if_oversized};
 pub(crate) use self::generations::contended;
 use self::generations::{CATALOG, newest};
 pub use self::generations::{Generations, Series};
+#[doc(hidden)]
+pub use self::loss::{LOST_CATALOG_PIN, guard_against_loss};
 use crate::damage::Damage;
 use crate::error::ArchiveError;
 use crate::fetch::{ATTEMPTS, get};
@@ -36,8 +39,21 @@ pub struct StoredCatalog {
 /// Reads the catalog in two requests. Fails if its newest generation is known to exist, and neither copy can be read.
 pub async fn read(storage: &dyn Storage, clock: &dyn Clock) -> Result<StoredCatalog, ArchiveError> {
     let mut stored = read_newest(storage, clock).await?;
+    if stored.catalog.generation > 0 && !stored.catalog.lacks_additions() {
+        return Ok(stored);
+    }
+
+    let additions = read_copy(storage, clock, ADDITIONS).await?;
+    let has_existed = additions.is_some();
+    if has_existed && stored.catalog.generation == 0 {
+        // Another process may have written the first generation since.
+        stored = read_newest(storage, clock).await?;
+    }
     if stored.catalog.lacks_additions() || stored.catalog.generation == 0 {
-        recover_additions(storage, clock, &mut stored.catalog).await?;
+        recover_additions(storage, clock, additions, &mut stored.catalog).await?;
+    }
+    if has_existed && stored.catalog.generation == 0 {
+        loss::assume_the_worst(&mut stored.catalog, clock);
     }
     Ok(stored)
 }
@@ -47,9 +63,9 @@ pub async fn read(storage: &dyn Storage, clock: &dyn Clock) -> Result<StoredCata
 async fn recover_additions(
     storage: &dyn Storage,
     clock: &dyn Clock,
+    stored: Option<Result<Catalog, Damage>>,
     catalog: &mut Catalog,
 ) -> Result<(), ArchiveError> {
-    let stored = read_copy(storage, clock, ADDITIONS).await?;
     let may_have_successors =
         stored.is_some() && (catalog.copy.is_some() || catalog.generation == 0);
     let mut additions = match stored {
@@ -134,7 +150,7 @@ async fn read_newest(
         };
         let what = format!(
             "{}, and so is its copy. Recover one of them from an older version of the bucket, or delete `{CATALOG_DIR}`, which is \
-             then rebuilt from the other objects",
+             then rebuilt from the other objects. The log is then unproven up to the next snapshot",
             failed.what
         );
         return Err(Damage::new(failed.object, what).into());
@@ -159,9 +175,11 @@ pub async fn update(
         next.generation = stored.catalog.generation;
 
         // Before the commit, which a released version may replace at once. A lost race may have left outdated ones.
+        // Before the first generation, they would look like the remains of a lost catalog.
+        let is_first = stored.catalog.generation == 0;
         let additions = next.additions();
-        if next.copy.is_none() && (has_written_additions || additions != stored.catalog.additions())
-        {
+        let have_changed = has_written_additions || additions != stored.catalog.additions();
+        if next.copy.is_none() && !is_first && have_changed {
             storage.put(ADDITIONS, additions.encode().into()).await?;
             has_written_additions = true;
         }
@@ -175,6 +193,9 @@ pub async fn update(
             .commit(next.generation, next.encode(), current)
             .await?
         {
+            if is_first {
+                guard_against_loss(storage, &next).await?;
+            }
             return Ok(next);
         }
         back_off(clock, attempt.min(3)).await;

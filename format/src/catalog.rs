@@ -42,7 +42,7 @@ pub const GENERATIONS_DIR: &str = "tikv-pitr/catalog/generations/";
 pub const CURRENT: &str = "tikv-pitr/catalog/current";
 /// Folder of both.
 pub const CATALOG_DIR: &str = "tikv-pitr/catalog/";
-/// A catalog with only the [additions](Catalog::additions) of the newest one. It exists once there are any.
+/// A catalog with only the [additions](Catalog::additions) of the newest one. It also shows that a catalog has existed.
 pub const ADDITIONS: &str = "tikv-pitr/catalog-additions";
 /// Damaged objects that are recorded at most.
 pub const MAX_DAMAGED_OBJECTS: usize = 1_000;

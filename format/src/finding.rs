@@ -8,6 +8,8 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::catalog::{TsNumber, UnloggedChange};
+use crate::key::prefix_end;
+use crate::slice::public_prefix;
 use crate::{EncodedRange, Ts, difference};
 
 /// An entry of the [catalog](crate::catalog).
@@ -65,6 +67,15 @@ impl Finding {
     #[must_use]
     pub fn of_keys(self, (start, end): (Bytes, Bytes)) -> Self {
         Finding { start, end, ..self }
+    }
+
+    /// Widens its keys to their [`public_prefix`], for the catalog of an encrypted archive.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn concealed(self) -> Self {
+        let start = Bytes::copy_from_slice(public_prefix(&self.start));
+        let end = prefix_end(public_prefix(&self.end)).unwrap_or_default();
+        self.of_keys((start, end.into()))
     }
 
     /// Returns the encoded keys that are affected.

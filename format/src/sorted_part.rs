@@ -11,20 +11,25 @@
 
 use bytes::Bytes;
 use pitr_proto::backup::{DataFileInfo, Metadata};
+use pitr_proto::encryptionpb::FileEncryptionInfo;
 use prost::Message;
 use sha2::{Digest as _, Sha256};
 use uuid::Uuid;
 use xxhash_rust::xxh3::xxh3_128;
 
+use crate::cipher::{DataKey, SliceCipher};
 use crate::compress::{compress, decompress};
 use crate::digest::RecordDigest;
 use crate::meta::{build_group, build_metadata, decode_metadata, encode_metadata, file_groups};
-use crate::{Class, Ts};
+use crate::slice::conceal_keys;
+use crate::{Class, Ts, sealed};
 
 /// Folder of all parts. Ours alone.
 pub const SORTED_DIR: &str = "tikv-pitr/sorted/";
 const SUFFIX: &str = ".log";
 const MAGIC: &[u8; 8] = b"PITRSRT1";
+/// Begins the plaintext of [`EncryptedBounds`].
+const BOUNDS_HEADER: &[u8] = b"bounds 1\n";
 /// Length and magic number behind the index.
 const TRAILER: usize = 16;
 /// Length of the plaintext and its SHA-256 before the frame.
@@ -131,6 +136,26 @@ pub struct SortedIndex {
     pub records: [RecordDigest; 2],
     /// Its slices, in the order of their offsets: those of a column family one after the other, ordered by key.
     pub slices: Vec<DataFileInfo>,
+    /// Set while the bounds of the slices are concealed.
+    pub encrypted_bounds: Option<EncryptedBounds>,
+}
+
+/// The first and last key of each slice of an encrypted part.
+#[derive(Clone, PartialEq, Message)]
+pub struct EncryptedBounds {
+    /// How they are encrypted.
+    #[prost(message, required, tag = "1")]
+    pub encryption: FileEncryptionInfo,
+    /// [`Bounds`], with a checksum that reveals a wrong key.
+    #[prost(bytes = "bytes", tag = "2")]
+    ciphertext: Bytes,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct Bounds {
+    /// Two for each slice.
+    #[prost(bytes = "bytes", repeated, tag = "1")]
+    keys: Vec<Bytes>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -144,9 +169,44 @@ struct Stored {
     /// A `Metadata`, because its decoder knows what slices may cost.
     #[prost(bytes = "bytes", tag = "4")]
     slices: Bytes,
+    #[prost(message, optional, tag = "5")]
+    encrypted_bounds: Option<EncryptedBounds>,
 }
 
 impl SortedIndex {
+    /// Encrypts the exact bounds of the slices, and leaves wider ones for readers without the key. `unique` must never be used again.
+    pub fn conceal_bounds(&mut self, cipher: &SliceCipher, unique: Uuid) {
+        let mut keys = Vec::new();
+        for slice in &mut self.slices {
+            keys.extend([slice.start_key.clone(), slice.end_key.clone()]);
+            conceal_keys(slice);
+        }
+        let mut ciphertext = sealed::seal(BOUNDS_HEADER, &Bounds { keys }.encode_to_vec());
+        let encryption = cipher.encrypt(unique, std::slice::from_mut(&mut ciphertext));
+        self.encrypted_bounds = Some(EncryptedBounds {
+            encryption,
+            ciphertext,
+        });
+    }
+
+    /// Reverses [`SortedIndex::conceal_bounds`]. Changes nothing if it fails.
+    pub fn reveal_bounds(&mut self, key: &DataKey) -> Result<(), SortedPartError> {
+        let Some(encrypted) = &self.encrypted_bounds else {
+            return Ok(());
+        };
+        let mut bytes = encrypted.ciphertext.to_vec();
+        key.apply(&encrypted.encryption.file_iv, 0, &mut bytes)
+            .map_err(damaged)?;
+        let plain = sealed::open(BOUNDS_HEADER, &bytes).map_err(damaged)?;
+        let bounds = Bounds::decode(plain).map_err(damaged)?;
+        for (slice, keys) in self.slices.iter_mut().zip(bounds.keys.chunks_exact(2)) {
+            slice.start_key = keys[0].clone();
+            slice.end_key = keys[1].clone();
+        }
+        self.encrypted_bounds = None;
+        Ok(())
+    }
+
     /// The end of the object, behind its slices, which have no gaps between them. Sets their offsets.
     pub fn encode(&self) -> Result<Vec<u8>, SortedPartError> {
         let group = build_group(String::new(), self.slices.clone());
@@ -155,6 +215,7 @@ impl SortedIndex {
             meta_count: self.metas.count,
             records: self.records.map(|digest| digest.to_bytes()).concat().into(),
             slices: encode_metadata(&build_metadata(0, Ts::ZERO, vec![group])),
+            encrypted_bounds: self.encrypted_bounds.clone(),
         };
         let plain = stored.encode_to_vec();
         let frame = compress(&plain).map_err(damaged)?;
@@ -229,6 +290,7 @@ impl SortedIndex {
             },
             records,
             slices,
+            encrypted_bounds: stored.encrypted_bounds,
         })
     }
 }
@@ -249,7 +311,34 @@ mod tests {
             metas,
             records: [RecordDigest::new(); 2],
             slices: vec![slice(10), slice(5)],
+            encrypted_bounds: None,
         }
+    }
+
+    #[test]
+    fn only_the_right_key_reveals_concealed_bounds() {
+        use pitr_proto::encryptionpb::EncryptionMethod;
+        use pitr_proto::encryptionpb::file_encryption_info::Mode;
+
+        let key = |byte| DataKey::new(EncryptionMethod::Aes128Ctr, &[byte; 16]).unwrap();
+        let secret = crate::EncodedKey::encode(b"secret")
+            .at(Ts::new(1))
+            .into_bytes();
+        let mut index = sample();
+        index.slices[1].start_key = secret.clone();
+        index.slices[1].end_key = secret.clone();
+        let cipher = SliceCipher::new(key(1), Mode::PlainTextDataKey(Default::default()));
+        index.conceal_bounds(&cipher, Uuid::nil());
+
+        let object = [vec![0; 15], index.encode().unwrap()].concat();
+        let mut read = SortedIndex::decode(&object, object.len() as u64).unwrap();
+        read.reveal_bounds(&key(2)).unwrap_err();
+        assert!(read.slices[1].start_key < secret && secret < read.slices[1].end_key);
+        read.reveal_bounds(&key(1)).unwrap();
+        assert_eq!(
+            [&read.slices[1].start_key, &read.slices[1].end_key],
+            [&secret; 2]
+        );
     }
 
     #[test]

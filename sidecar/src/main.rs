@@ -7,5 +7,6 @@ static ALLOCATOR: pitr_allocator::Jemalloc = pitr_allocator::Jemalloc;
 
 fn main() -> ExitCode {
     pitr_allocator::return_memory_soon();
+    pitr_storage::private_files::deny_others_by_default();
     pitr_sidecar::cli::main()
 }

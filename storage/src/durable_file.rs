@@ -12,11 +12,12 @@
 use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use pitr_format::catalog::CATALOG_DIR;
-use pitr_format::object_name::BACKUP_META;
+use pitr_format::object_name::{BACKUP_LOCK, BACKUP_META};
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use rustix::io::Errno;
 
@@ -97,6 +98,10 @@ impl DurableWriter {
         let target = self.root.join(name);
         let directory = target.parent().unwrap_or(&self.root);
         let (mut file, temp) = self.create_temp(directory, name)?;
+        // Each archive and each snapshot has these, so the directory is not used for anything else.
+        if [BACKUP_META, BACKUP_LOCK].contains(&name) {
+            shared_folder::close_to_others(&self.root);
+        }
         let written = write_all(&mut file, data)
             .and_then(|()| file.sync_all())
             .and_then(|()| self.check_root())
@@ -228,6 +233,7 @@ fn create_temp(directory: &Path, name: &str) -> io::Result<(File, PathBuf)> {
     let file = OpenOptions::new()
         .write(true)
         .create_new(true)
+        .mode(0o660)
         .open(&temp)?;
     shared_folder::share_file(directory, &file);
     Ok((file, temp))
@@ -309,6 +315,27 @@ mod tests {
         let parent = dir.path().join("not/yet/there/v1");
         assert_eq!(files_below(&parent), ["a.log"]);
         assert_eq!(fs::read(parent.join("a.log")).unwrap(), b"two");
+    }
+
+    #[test]
+    fn an_archive_is_closed_to_others_unless_they_may_write_it() {
+        use std::os::unix::fs::PermissionsExt;
+
+        let mode = |path: &Path| path.metadata().unwrap().permissions().mode() & 0o7777;
+        for (before, after) in [(0o755, 0o750), (0o2775, 0o2770), (0o777, 0o777)] {
+            let dir = tempfile::tempdir().unwrap();
+            fs::set_permissions(&dir, fs::Permissions::from_mode(before)).unwrap();
+            let writer = DurableWriter::new(dir.path().to_path_buf(), Requires::Root);
+            let write = |name| writer.write(name, &"1".into(), Existing::Refuse).unwrap();
+
+            write("v1/probe");
+            assert_eq!(mode(dir.path()), before);
+            write(BACKUP_META);
+            assert_eq!(mode(dir.path()), after);
+            for name in ["v1", "v1/probe", BACKUP_META] {
+                assert_eq!(mode(&dir.path().join(name)) & 0o007, 0, "{name}");
+            }
+        }
     }
 
     #[test]

@@ -5,7 +5,18 @@ use std::io;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::Path;
 
-use crate::shared_folder::{STICKY, is_shared};
+use rustix::fs::Mode;
+use rustix::process::umask;
+
+use crate::shared_folder::{OTHERS_RIGHTS, STICKY, is_shared};
+
+/// Adds the rights of other users to the umask of the process. This also covers the files that RocksDB and child processes create.
+///
+/// Call it before any thread starts, because the umask can only be read by changing it.
+pub fn deny_others_by_default() {
+    let others = Mode::from_raw_mode(OTHERS_RIGHTS);
+    umask(umask(others) | others);
+}
 
 fn denied_rights(folder: &Path) -> u32 {
     if is_shared(folder) { 0o007 } else { 0o077 }

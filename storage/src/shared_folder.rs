@@ -2,16 +2,18 @@
 //!
 //! A directory with the set-group-ID bit says that its group shares what is below. Everything that is created there gets
 //! the same rights for the group, whatever the umask of the process: `log start` under `sudo` would otherwise create
-//! folders into which nobody else can write. The group itself is inherited by the file system.
+//! folders into which nobody else can write. The group itself is inherited by the file system. Other users get no rights.
 
-use std::fs::{self, File, Permissions};
+use std::fs::{self, DirBuilder, File, Permissions};
 use std::io;
-use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown, lchown};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt, fchown, lchown};
 use std::path::{Path, PathBuf};
 
 const SET_GROUP_ID: u32 = 0o2000;
 pub(crate) const STICKY: u32 = 0o1000;
 const GROUP_RIGHTS: u32 = 0o070;
+pub(crate) const OTHERS_RIGHTS: u32 = 0o007;
+const OTHERS_WRITE: u32 = 0o002;
 /// What a file can have of them.
 const GROUP_FILE_RIGHTS: u32 = 0o060;
 
@@ -28,7 +30,7 @@ pub(crate) fn create_below(existing: Option<&Path>, directory: &Path) -> io::Res
     missing.reverse();
     let mut created = Vec::new();
     for folder in missing {
-        match fs::create_dir(folder) {
+        match DirBuilder::new().mode(0o770).create(folder) {
             Ok(()) => {
                 share_folder(folder);
                 created.push(folder.to_owned());
@@ -43,6 +45,20 @@ pub(crate) fn create_below(existing: Option<&Path>, directory: &Path) -> io::Res
         }
     }
     Ok(created)
+}
+
+/// Denies other users access to an existing directory. TiKV creates its files with its own umask, so only the directory can hide them.
+///
+/// A directory that everybody may write stays open, because its writers may have no other way in. So does one whose mode this process
+/// cannot change.
+pub(crate) fn close_to_others(directory: &Path) {
+    let Ok(meta) = fs::metadata(directory) else {
+        return;
+    };
+    let mode = meta.permissions().mode();
+    if mode & OTHERS_RIGHTS != 0 && mode & OTHERS_WRITE == 0 {
+        let _ = fs::set_permissions(directory, Permissions::from_mode(mode & !OTHERS_RIGHTS));
+    }
 }
 
 /// Gives a new folder the group rights of the one above it, if that is shared. If that is not allowed, the umask decides.
@@ -124,12 +140,12 @@ mod tests {
     }
 
     #[test]
-    fn a_folder_of_one_user_stays_as_the_umask_says() {
+    fn a_folder_of_one_user_is_closed_to_others() {
         let dir = tempfile::tempdir().unwrap();
         let (plain, ours) = (dir.path().join("plain"), dir.path().join("ours"));
         fs::create_dir(&plain).unwrap();
         create_below(None, &ours).unwrap();
-        assert_eq!(mode(&ours), mode(&plain));
+        assert_eq!(mode(&ours), mode(&plain) & !OTHERS_RIGHTS);
     }
 
     #[test]

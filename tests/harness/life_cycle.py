@@ -78,13 +78,13 @@ class WithBucket(unittest.TestCase):
         return found
 
     def log_start(self, cluster: Cluster, *flags: str) -> None:
-        self.place.tikv_pitr("log", "start", "-u", cluster.pd, "-s", self.url, "--task-name", TASK, *flags)
+        self.place.tikv_pitr("log", "start", "-u", cluster.pd, "-s", self.url, "--task-name", TASK, "--send-credentials-to-tikv", *flags)
 
     def serve_command(self, cluster: Cluster) -> list[str]:
         store = [] if self.has_own_log and cluster is self.source else ["--store-address", cluster.store]
         flags = "--retention", "7d", "--status-addr", "127.0.0.1:0", "--temp-dir", str(self.place.path(f"{cluster.name}-temp"))
         settings = [] if MINUTES else ["--set=claim-renewal=2s", f"--set=log-backup.max-flush-interval={self.flush_interval}"]
-        return ["serve", "-u", cluster.pd, *store, "-s", self.url, *flags, *settings]
+        return ["serve", "-u", cluster.pd, *store, "-s", self.url, "--send-credentials-to-tikv", *flags, *settings]
 
     def start_serve(self) -> None:
         self.serve: subprocess.Popen[bytes] = self.place.spawn("serve", TARGET / "tikv-pitr", *self.serve_command(self.source))

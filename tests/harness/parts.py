@@ -1,6 +1,7 @@
 """The parts of the demo and of many tests: a cluster, a sidecar, a JuiceFS volume."""
 
 import json
+import re
 import shutil
 import signal
 import socket
@@ -120,9 +121,11 @@ class Sidecar:
         self.config.write_text(f'{base}retention = "7d"\n\n[storage]\nurl = "{self.archive}"\n')
 
     def log_start(self):
+        # The sidecar has no credentials of its own.
+        share = ["--send-credentials-to-tikv"] if re.search("access-key=|account-key=|credentials-file=", self.archive) else []
         self.place.tikv_pitr(
             "log", "start", "-u", self.cluster.pd, "--task-name", "demo",
-            "-s", self.archive, *self.cluster.log_start_flags,
+            "-s", self.archive, *share, *self.cluster.log_start_flags,
         )
         say(f"task demo registered; archive {self.archive.partition('?')[0]}")
 
@@ -182,10 +185,10 @@ class Volume:
     def juicefs(self, *args):
         return self.place.run(JUICEFS, *args, timeout=300)
 
-    def format(self):
+    def format(self, trash_days=400):
         self.juicefs(
             "format", "--storage", "file", "--bucket", f"{self.place.path('objects')}/",
-            self.url, self.name,
+            "--trash-days", trash_days, self.url, self.name,
         )
         say(f"JuiceFS volume {self.name} formatted")
 

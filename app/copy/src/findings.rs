@@ -1,6 +1,6 @@
 //! Stores the findings of a copy outside its catalog, so that they outlast its loss and a released version that rewrites it.
 //!
-//! A pass overwrites nothing. The first findings go into [`ADDITIONS`], and each change adds an object with all of them to
+//! A pass overwrites nothing. [`ADDITIONS`] is written once, and each change adds an object with all of them to
 //! [`FINDINGS_DIR`].
 
 use pitr_archive::catalog::{FINDINGS_DIR, list_findings};
@@ -14,16 +14,16 @@ use crate::transfer::{Transfer, Write};
 
 /// Stores the findings of `catalog`, unless the newest backup has them all.
 pub(crate) async fn back_up(transfer: &Transfer, catalog: &Catalog) -> Result<(), Failure> {
+    // Readers look for its successors, and notice a lost catalog, only if it exists.
+    if transfer.to.head(ADDITIONS).await?.is_none() {
+        let data = Catalog::default().encode().into();
+        transfer.put(ADDITIONS, data, Write::New).await?;
+    }
+
     let backup = backup_of(catalog);
     let findings = backup.findings();
     if findings.is_empty() {
         return Ok(());
-    }
-
-    // Readers look for its successors only if it exists.
-    if transfer.to.head(ADDITIONS).await?.is_none() {
-        let data = backup.encode().into();
-        return transfer.put(ADDITIONS, data, Write::New).await;
     }
 
     let successors = list_findings(transfer.to.as_ref()).await?;

@@ -12,7 +12,7 @@ use pitr_failure::Failure;
 use pitr_format::sha256::Sha256;
 use pitr_foundation::StorageUrl;
 use pitr_foundation::storage::keys_of_task;
-use pitr_foundation::storage_url::environment;
+use pitr_foundation::storage_url::{environment, environment_with};
 use pitr_proto::backup::StreamBackupTaskInfo;
 use pitr_proto::backup::storage_backend::Backend;
 use pitr_restore_worker::base::Base;
@@ -176,11 +176,11 @@ pub(crate) async fn may_limit_versions(
     config: &StorageConfig,
     recent: &str,
 ) -> Result<bool, StorageError> {
-    let backend = info.storage.clone().unwrap_or_default();
+    let mut clouds = environment_of(config);
+    let backend = clouds.complete(info.storage.clone().unwrap_or_default());
     let is_compatible = matches!(&backend.backend, Some(Backend::S3(s3)) if !s3.endpoint.is_empty() && !s3.endpoint.contains(".amazonaws.com"));
     match Location::from_backend(&backend)? {
         Location::Cloud(place) if is_compatible => {
-            let mut clouds = environment_of(config);
             clouds.profile_region = None;
             place.is_versioned(&clouds, recent).await
         }
@@ -190,7 +190,7 @@ pub(crate) async fn may_limit_versions(
 
 /// [`environment`] with the settings of `serve`.
 pub fn environment_of(config: &StorageConfig) -> CloudAccess {
-    let mut clouds = environment();
+    let mut clouds = environment_with(config.url.as_ref());
     for reason in clouds.take_machine_for_incomplete() {
         tracing::warn!("the identity of this machine is used for storages: {reason}");
     }

@@ -5,6 +5,7 @@
 pub mod durable;
 pub mod etcd;
 pub mod listen;
+pub mod local_user;
 pub mod past_cluster;
 pub mod pd;
 pub mod store;

@@ -15,7 +15,7 @@ pub fn open_task(
     info: &StreamBackupTaskInfo,
     clouds: &CloudAccess,
 ) -> Result<SharedStorage, StorageError> {
-    let backend = info.storage.clone().unwrap_or_default();
+    let backend = clouds.complete(info.storage.clone().unwrap_or_default());
     clouds.open_archive(&Location::from_backend(&backend)?)
 }
 

@@ -96,6 +96,11 @@ impl StorageUrl {
     }
 }
 
+/// [`environment`], plus the credentials in `url` for a task that writes there.
+pub fn environment_with(url: Option<&StorageUrl>) -> CloudAccess {
+    environment().with_credentials_of(url.and_then(|url| url.location().ok()))
+}
+
 /// How this process reaches clouds: credentials and proxies in the variables that the clouds' own tools read. A variable
 /// that is not UTF-8 is an error where it is needed: without it, another identity would be used.
 pub fn environment() -> CloudAccess {
@@ -117,8 +122,12 @@ impl From<String> for StorageUrl {
 
 impl From<StorageUrl> for String {
     fn from(url: StorageUrl) -> String {
-        url.location()
-            .map_or_else(|_| "invalid".to_owned(), Location::uri)
+        match url.location() {
+            Ok(location) => location.uri(),
+            // A setting may take this word instead of a URL. Any other text may contain a secret.
+            Err(_) if url.parsed.text == "none" => url.parsed.text.clone(),
+            Err(_) => "invalid".to_owned(),
+        }
     }
 }
 

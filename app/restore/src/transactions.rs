@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use pitr_cluster::import::ImportClient;
 use pitr_cluster::pd::Region;
-use pitr_failure::{Failure, chain};
+use pitr_failure::{Code, Failure, chain};
 use pitr_format::Class;
 use pitr_foundation::cluster::Cluster;
 use pitr_foundation::tikv_version::has_unsafe_ingest;
@@ -21,17 +21,19 @@ use tokio::sync::mpsc;
 const TRANSACTION_BYTES: usize = 512 << 10;
 const TRANSACTION_KEYS: usize = 2048;
 
-/// Returns whether a restore into a cluster that is in use has to write transactions.
+/// Returns whether a restore into a cluster that is in use has to write transactions. Fails if it would have to ingest unsafely.
 pub async fn are_needed(cluster: &Cluster, versions: Versions) -> Result<bool, Failure> {
     let is_unsafe = cluster.tikv_stores().await?.iter().any(has_unsafe_ingest);
     if is_unsafe && versions == Versions::All {
-        tracing::warn!(
-            "`--versions all` has to ingest files. On TiKV {}, {}; omit the flag, or stop the clients",
+        let what = format!(
+            "`--versions all` has to ingest files, and on TiKV {}, {}",
             UNSAFE_INGEST.versions(),
             UNSAFE_INGEST.what
         );
+        return Err(Failure::new(Code::UnsafeTikvVersion, what)
+            .action("omit `--versions all`, restore into an empty cluster without `--volume`, or upgrade TiKV"));
     }
-    Ok(is_unsafe && versions == Versions::Newest)
+    Ok(is_unsafe)
 }
 
 /// Writes the keys of a batch of files. `before_each` may refuse a transaction.

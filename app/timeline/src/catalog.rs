@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
+use pitr_archive::catalog::{LOST_CATALOG_PIN, guard_against_loss};
 use pitr_archive::encryption::stored_key_rings;
 use pitr_archive::truncation::delete;
 use pitr_archive::{Archive, Env, coverage};
@@ -67,6 +68,13 @@ pub async fn record(archive: &Archive, change: impl Fn(&mut Catalog)) -> Result<
             catalog.retain_findings(|finding| finding.to > started.max(truncated_to));
             for finding in catalog.findings().to_vec() {
                 catalog.put_finding(&finding);
+            }
+            if let Some(pin) = catalog
+                .holds
+                .iter_mut()
+                .find(|pin| pin.name == LOST_CATALOG_PIN)
+            {
+                pin.at = started.max(truncated_to);
             }
         }
         if catalog
@@ -153,6 +161,7 @@ pub async fn maintain(
 ) -> Result<(), Failure> {
     let archive = open(storage).await?;
     let reconciled = reconcile(&archive).await?;
+    guard_against_loss(storage.as_ref(), &reconciled).await?;
     adopt_heads(&archive, &reconciled).await?;
     match refuse_lost_ranges(&archive).await {
         Err(lost) if lost.code == Code::ArchiveDamaged => {

@@ -2,18 +2,19 @@
 //! versions, named by its user:
 //!
 //! ```json
-//! {"at":470630700887572481,"made":470630700887572481}
+//! {"at":470630700887572481,"made":470630700887572481,"sha256":"…"}
 //! ```
 //!
 //! Stock `br log truncate` does not know them. Objects of snapshots that refer to files of others lie beside them, and hold nothing here:
 //! see [`references`].
 
 use pitr_archive::Archive;
+pub use pitr_archive::catalog::LOST_CATALOG_PIN;
 use pitr_archive::open::truncated_to;
 use pitr_archive::verdict::{Cause, Grade};
 use pitr_failure::{Code, Failure, advice, command};
 use pitr_format::Ts;
-use pitr_format::catalog::{Catalog, HoldEntry};
+use pitr_format::catalog::{Catalog, HoldEntry, digest};
 use pitr_format::object_name::HOLDS_DIR;
 use pitr_foundation::{json, time};
 use pitr_storage::{SharedStorage, StorageErrorKind};
@@ -27,6 +28,14 @@ use super::{Timeline, When, catalog, doubts, references, resolve};
 /// How the name of the pin of a standby begins.
 pub const STANDBY_PIN_PREFIX: &str = "standby-";
 
+/// Explains the pin [`LOST_CATALOG_PIN`].
+pub fn lost_catalog_notice() -> String {
+    format!(
+        "the catalog was lost, and pins may be missing, so the pin `{LOST_CATALOG_PIN}` retains the whole log. Check the pins with \
+         `keep`, create the missing ones, and then run `release {LOST_CATALOG_PIN}`"
+    )
+}
+
 /// Letters of a name at most.
 const LONGEST: usize = 64;
 
@@ -34,6 +43,19 @@ const LONGEST: usize = 64;
 struct Stored {
     at: u64,
     made: u64,
+    /// Absent in the objects of 0.4.0 and earlier.
+    sha256: Option<String>,
+}
+
+impl Stored {
+    fn checksum(at: u64, made: u64) -> String {
+        digest(format!("{at} {made}").as_bytes())
+    }
+
+    fn is_intact(&self) -> bool {
+        let expected = Stored::checksum(self.at, self.made);
+        self.sha256.as_ref().is_none_or(|sum| *sum == expected)
+    }
 }
 
 /// A moment that is held.
@@ -298,10 +320,9 @@ async fn write(archive: &SharedStorage, name: &str, at: Ts) -> Result<HoldEntry,
 }
 
 fn encode(hold: &HoldEntry) -> Vec<u8> {
-    json::encode(&Stored {
-        at: hold.at.get(),
-        made: hold.made.get(),
-    })
+    let (at, made) = (hold.at.get(), hold.made.get());
+    let sha256 = Some(Stored::checksum(at, made));
+    json::encode(&Stored { at, made, sha256 })
 }
 
 /// Lets go of a moment.
@@ -339,13 +360,17 @@ async fn remove(archive: &Archive, name: &str) -> Result<(), Failure> {
     Ok(())
 }
 
-/// All that are held, earliest first. Where the catalog and an object differ, the earlier time counts. An object that cannot be read and
-/// that the catalog does not know is an error: what it holds must not go.
+/// All that are held, earliest first. The catalog has the time of a pin, unless an object shows that the name was given again, to an earlier
+/// time. An object that cannot be read and that the catalog does not know is an error: what it holds must not go.
 pub async fn list(archive: &Archive) -> Result<Vec<Hold>, Failure> {
     let mut holds = archive.catalog().holds.clone();
     for (name, stored) in stored(archive.storage()).await? {
         match (holds.iter_mut().find(|hold| hold.name == name), stored) {
-            (Some(recorded), Ok(stored)) if stored.at < recorded.at => *recorded = stored,
+            (Some(recorded), Ok(stored))
+                if stored.made != recorded.made && stored.at < recorded.at =>
+            {
+                *recorded = stored;
+            }
             (Some(_), _) => {}
             (None, stored) => holds.push(stored?),
         }
@@ -354,14 +379,14 @@ pub async fn list(archive: &Archive) -> Result<Vec<Hold>, Failure> {
     Ok(holds.iter().map(Hold::of).collect())
 }
 
-/// The paths of the objects that cannot be decoded or protect too little, with the content that the catalog has.
+/// The paths of the objects that cannot be decoded or have a wrong time, with the content that the catalog has.
 pub(super) async fn damaged(archive: &Archive) -> Result<Vec<(String, bytes::Bytes)>, Failure> {
     let objects = stored(archive.storage()).await?;
     let mut damaged = Vec::new();
     for hold in &archive.catalog().holds {
         let is_damaged = match objects.iter().find(|(name, _)| *name == hold.name) {
             // One that was made at another time is a new pin of this name.
-            Some((_, Ok(found))) => found.made == hold.made && found.at > hold.at,
+            Some((_, Ok(found))) => found.made == hold.made && found.at != hold.at,
             Some((_, Err(_))) => true,
             None => false,
         };
@@ -410,12 +435,12 @@ pub(super) async fn stored(
         if references::is_guard(&object.path) {
             continue;
         }
-        let Some(found) = json::read(archive, &object.path).await? else {
+        let Some(found) = json::read::<Stored>(archive, &object.path).await? else {
             // It was released since the listing.
             continue;
         };
-        let damaged = |error: serde_json::Error| {
-            Failure::from_error(Code::ArchiveDamaged, &error)
+        let damaged = |what: String| {
+            Failure::new(Code::ArchiveDamaged, what)
                 .at(format!("{}/{}", archive.uri(), object.path))
                 .action("delete the object if the pin is not needed")
         };
@@ -426,7 +451,11 @@ pub(super) async fn stored(
             at: Ts::new(stored.at),
             made: Ts::new(stored.made),
         };
-        let content = found.map(entry).map_err(damaged);
+        let content = match found {
+            Ok(stored) if stored.is_intact() => Ok(entry(stored)),
+            Ok(_) => Err(damaged("the pin does not match its checksum".to_owned())),
+            Err(error) => Err(damaged(error.to_string())),
+        };
         holds.push((name, content));
     }
     Ok(holds)
@@ -481,6 +510,38 @@ mod tests {
         let failed = keep_log(&opened, "audit", at).await.unwrap_err();
         assert!(failed.effect.contains("was written"), "{failed}");
         assert_eq!(list(&opened).await.unwrap().len(), 1);
+    }
+
+    #[tokio::test]
+    async fn no_flipped_bit_changes_the_time_of_a_pin() {
+        let at = Ts::compose(5_000_000, 7);
+        let storage = fixture::log(at, true, Default::default()).await;
+        let before = catalog::open(&storage).await.unwrap();
+        let pin = keep_log(&before, "audit", at).await.unwrap();
+        let recorded = catalog::open(&storage).await.unwrap();
+
+        let path = path("audit").unwrap();
+        let current = storage.get(&path).await.unwrap().to_vec();
+        let released = format!(r#"{{"at":{at},"made":{}}}"#, pin.made.tso).into_bytes();
+        // `before` has a catalog without the pin, so only the checksum protects it.
+        for (archive, intact) in [
+            (&recorded, &released),
+            (&recorded, &current),
+            (&before, &current),
+        ] {
+            for bit in 0..intact.len() * 8 {
+                let mut flipped = intact.clone();
+                flipped[bit / 8] ^= 1 << (bit % 8);
+                storage.put(&path, flipped.into()).await.unwrap();
+                match list(archive).await {
+                    Ok(pins) => assert_eq!(pins, std::slice::from_ref(&pin), "bit {bit}"),
+                    Err(failure) => {
+                        assert_eq!(failure.code, Code::ArchiveDamaged);
+                        assert_eq!(archive.catalog().holds, []);
+                    }
+                }
+            }
+        }
     }
 
     #[tokio::test]

@@ -176,6 +176,14 @@ impl LastRun {
 
 /// Leaves a result in the archive, where the caller may write.
 pub async fn keep(archive: &SharedStorage, run: &LastRun) {
+    // The description of a difference quotes keys, and the object is not encrypted.
+    let quotes_keys = run.kind == Kind::Live && archive.keys().is_some() && !run.is_lost_meta();
+    let problem = match &run.problem {
+        Some(_) if quotes_keys => {
+            Some("the comparison failed; `verify live` shows the details".to_owned())
+        }
+        problem => problem.clone(),
+    };
     let stored = Stored {
         at: run.at.tso,
         moment: run.moment.tso,
@@ -184,7 +192,7 @@ pub async fn keep(archive: &SharedStorage, run: &LastRun) {
         keys: run.keys,
         read: run.read,
         share_percent: run.share_percent,
-        problem: run.problem.clone(),
+        problem,
     };
     json::write_result(archive, run.kind.object(), &stored).await;
 }

@@ -1,6 +1,7 @@
 //! Writes the small objects of an archive again from its [catalog](super::catalog), after they were lost or damaged.
 
 use jiff::Timestamp;
+use pitr_archive::catalog::LOST_CATALOG_PIN;
 use pitr_archive::coverage::{self, Coverage, ProofScope};
 use pitr_archive::encryption::stored_key_rings;
 use pitr_archive::open::truncated_to;
@@ -29,6 +30,14 @@ pub async fn repair(archive: &Archive) -> Result<Vec<String>, Failure> {
         warnings.push(format!(
             "{object}: {what}. The other copy of the catalog is intact; {outcome}"
         ));
+    }
+    if stored
+        .catalog
+        .holds
+        .iter()
+        .any(|pin| pin.name == LOST_CATALOG_PIN)
+    {
+        warnings.push(holds::lost_catalog_notice());
     }
     Ok(warnings)
 }

@@ -202,11 +202,15 @@ impl PartFile {
     /// Ends the file.
     pub fn close(self, metas: MetaSum) -> Result<WrittenPart, SortError> {
         let mut slices = self.slices;
-        let index = SortedIndex {
+        let mut index = SortedIndex {
             metas,
             records: self.families.map(|(_, read)| read),
             slices: std::mem::take(&mut slices.infos),
+            encrypted_bounds: None,
         };
+        if let Some((cipher, random)) = &slices.encryption {
+            index.conceal_bounds(cipher, random.uuid());
+        }
         slices.write(&index.encode()?)?;
         Ok(WrittenPart {
             file: slices.file,

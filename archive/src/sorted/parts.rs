@@ -352,7 +352,8 @@ pub(crate) async fn read_slices(
     storage: &dyn Storage,
     object: &ObjectInfo,
 ) -> Result<(Vec<Slice>, MetaSum), FetchError> {
-    let index = read_index(storage, object).await?;
+    let mut index = read_index(storage, object).await?;
+    reveal_bounds(storage, &object.path, &mut index).await;
     let named = index.slices.into_iter().map(|info| {
         Some(Slice {
             object: object.path.clone(),
@@ -363,6 +364,17 @@ pub(crate) async fn read_slices(
     let slices = named.collect::<Option<_>>();
     let damaged = || Damage::new(&object.path, "it has an unknown column family");
     Ok((slices.ok_or_else(damaged)?, index.metas))
+}
+
+/// The concealed bounds also cover the records, so a missing or wrong key is only reported when a slice is read.
+async fn reveal_bounds(storage: &dyn Storage, path: &str, index: &mut SortedIndex) {
+    let (Some(bounds), Some(keys)) = (&index.encrypted_bounds, storage.keys()) else {
+        return;
+    };
+    let key = keys.of_slice(path, &bounds.encryption).await;
+    if !key.is_ok_and(|key| index.reveal_bounds(&key).is_ok()) {
+        tracing::debug!(path, "cannot decrypt the bounds of a sorted part");
+    }
 }
 
 async fn read_index(storage: &dyn Storage, object: &ObjectInfo) -> Result<SortedIndex, FetchError> {

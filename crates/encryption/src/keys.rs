@@ -29,6 +29,8 @@ pub struct Keys {
     pub method: Option<EncryptionMethod>,
     /// Everything must be encrypted, even in an archive that has no key ring yet.
     pub is_required: bool,
+    /// The user has chosen the method `plaintext`.
+    pub accepts_plaintext: bool,
     /// How a KMS is reached.
     pub clouds: CloudAccess,
 }

@@ -8,11 +8,14 @@
 
 mod build;
 mod checksum;
+mod conceal;
 mod facts;
 mod plain;
 mod verify;
 
 pub use build::{EncodedSlice, SealedSlice, SliceBuilder};
+#[doc(hidden)]
+pub use conceal::{conceal_keys, public_prefix};
 pub use facts::{SliceBuildError, check_record};
 pub use verify::{SliceError, verify_slice};
 

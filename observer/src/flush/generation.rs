@@ -101,6 +101,9 @@ impl Generation {
         slices.sort_by_key(|slice| order_of(&slice.id));
         for slice in &mut slices {
             describe_region(slice, &regions);
+            if slice.info.file_encryption_info.is_some() {
+                pitr_format::slice::conceal_keys(&mut slice.info);
+            }
         }
         let mut regions: Vec<_> = regions.into_values().flatten().collect();
         regions.sort_by_key(|region| (region.id, region.version));

@@ -8,6 +8,7 @@ use pitr_failure::{Code, Exit, Failure};
 use pitr_format::Ts;
 use pitr_foundation::cluster::Cluster;
 use pitr_foundation::time::{self, Point};
+use pitr_operations::log::plaintext::encryption_at_rest::{self, SNAPSHOT_CHOICES};
 use pitr_operations::snapshot::backup::estimate::Estimate;
 use pitr_operations::snapshot::backup::{self, Progress, Request, SnapshotReport, folders};
 use pitr_timeline::snapshot_head::wanted;
@@ -64,6 +65,7 @@ pub async fn run(args: Args) -> Outcome {
         Some(point) => Some(snapshot_time(&cluster, point).await?),
         None => None,
     };
+    encryption_at_rest::require_choice(&cluster, &backend, url.keys(), SNAPSHOT_CHOICES).await?;
     folders::create(&cluster, &backend).await?;
     let request = Request {
         storage: backend,

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use pitr_daemon::config::{Config, Span, findings};
 use pitr_daemon::storage::environment_of;
 use pitr_failure::{Exit, Failure};
-use pitr_foundation::storage_url::environment;
+use pitr_foundation::storage_url::environment_with;
 use pitr_foundation::{Source, StorageUrl};
 use pitr_operations::preflight::report::{Report, Verdict};
 use pitr_operations::status::check::{self, ConfiguredKey, Request};
@@ -49,7 +49,7 @@ pub async fn run(args: Args) -> Outcome {
             .map(StorageUrl::location)
             .transpose()?
             .cloned(),
-        clouds: environment(),
+        clouds: environment_with(args.storage.as_ref()),
         key: None,
         snapshot_rate_limit: None,
         retention: None,

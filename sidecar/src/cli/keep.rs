@@ -346,6 +346,9 @@ pub(super) fn with_states(text: String, report: Option<&StatesReport>) -> String
 }
 
 fn line(pin: &Hold) -> String {
+    if pin.name == holds::LOST_CATALOG_PIN {
+        return holds::lost_catalog_notice();
+    }
     format!(
         "{} protects {} and all later points in time from deletion",
         pin.name, pin.at

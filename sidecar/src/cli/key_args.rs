@@ -5,13 +5,22 @@ use std::path::PathBuf;
 use clap::Args;
 use pitr_daemon::config::EncryptionConfig;
 use pitr_encryption::{Keys, read_data_key};
-use pitr_failure::Failure;
+use pitr_failure::{Code, Failure};
 use pitr_format::cipher::DataKey;
 use pitr_foundation::StorageUrl;
 use pitr_foundation::storage_url::environment;
 
 /// Replaces `--master-key` if no key is specified.
 pub(super) const MASTER_KEY_VARIABLE: &str = "TIKV_PITR_MASTER_KEY";
+
+/// Makes each method that encrypts require the argument `key_file`.
+fn with_key(key_file: &'static str) -> [(&'static str, &'static str); 3] {
+    ["aes128-ctr", "aes192-ctr", "aes256-ctr"].map(|method| (method, key_file))
+}
+
+fn is_plaintext(method: Option<&str>) -> bool {
+    method.is_some_and(|method| method.eq_ignore_ascii_case("plaintext"))
+}
 
 /// The keys of an archive.
 #[derive(Clone, Debug, Default, Args)]
@@ -33,11 +42,12 @@ pub struct KeyArgs {
         hide_short_help = true
     )]
     master_method: Option<String>,
-    /// Method of a plain data key: `aes128-ctr`, `aes192-ctr` or `aes256-ctr`.
+    /// Method of a plain data key: `aes128-ctr`, `aes192-ctr` or `aes256-ctr`. `plaintext` allows an unencrypted archive of stores that
+    /// encrypt at rest.
     #[arg(
         long = "log.crypter.method",
         value_name = "METHOD",
-        requires = "log_key_file",
+        requires_ifs = with_key("log_key_file"),
         hide_short_help = true
     )]
     log_method: Option<String>,
@@ -54,15 +64,14 @@ pub struct KeyArgs {
 impl KeyArgs {
     /// The flags as the settings of `serve`.
     pub fn into_config(self) -> EncryptionConfig {
-        let is_plaintext = self
-            .log_method
-            .as_deref()
-            .is_some_and(|method| method.eq_ignore_ascii_case("plaintext"));
+        let is_plaintext = is_plaintext(self.log_method.as_deref());
+        // As in BR, it only says that there is no plain data key if there are master keys.
+        let is_overridden = is_plaintext && !self.master_keys.is_empty();
         EncryptionConfig {
             master_keys: self.master_keys.into_iter().map(Into::into).collect(),
             method: self
                 .log_method
-                .filter(|_| !is_plaintext)
+                .filter(|_| !is_overridden)
                 .or(self.master_method),
             data_key_file: self.log_key_file.filter(|_| !is_plaintext),
         }
@@ -98,11 +107,12 @@ pub fn or_environment(mut config: EncryptionConfig) -> EncryptionConfig {
 /// The key of a standalone snapshot.
 #[derive(Clone, Debug, Default, Args)]
 pub struct SnapshotKeyArgs {
-    /// Encryption method of a standalone snapshot: `aes128-ctr`, `aes192-ctr` or `aes256-ctr`.
+    /// Encryption method of a standalone snapshot: `aes128-ctr`, `aes192-ctr` or `aes256-ctr`. `plaintext` allows an unencrypted snapshot of
+    /// stores that encrypt at rest.
     #[arg(
         long = "crypter.method",
         value_name = "METHOD",
-        requires = "snapshot_key_file",
+        requires_ifs = with_key("snapshot_key_file"),
         hide_short_help = true
     )]
     snapshot_method: Option<String>,
@@ -121,6 +131,10 @@ impl SnapshotKeyArgs {
     pub fn read(&self) -> Result<Option<DataKey>, Failure> {
         match (&self.snapshot_method, &self.snapshot_key_file) {
             (Some(method), Some(file)) => Ok(read_data_key(method, file)?),
+            (Some(method), None) if !is_plaintext(Some(method)) => Err(Failure::new(
+                Code::BadArguments,
+                format!("`--crypter.method {method}` needs `--crypter.key-file`"),
+            )),
             _ => Ok(None),
         }
     }
@@ -129,6 +143,7 @@ impl SnapshotKeyArgs {
     pub fn attach_to(&self, url: &StorageUrl) -> Result<StorageUrl, Failure> {
         let keys = Keys {
             data: self.read()?,
+            accepts_plaintext: is_plaintext(self.snapshot_method.as_deref()),
             ..Keys::default()
         };
         Ok(url.clone().with_keys(keys))

@@ -79,6 +79,8 @@ fn render(command: &Command, pages: &mut Vec<Page>) -> io::Result<()> {
 }
 
 fn write(dir: &Path, pages: &mut [Page]) -> io::Result<()> {
+    // Unlike everything else that the program writes, the manual is for all users.
+    rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o022));
     fs::create_dir_all(dir)?;
     for page in pages {
         fs::write(dir.join(&page.file), page.roff.take().unwrap_or_default())?;

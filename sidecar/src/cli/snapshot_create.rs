@@ -9,7 +9,7 @@ use pitr_failure::{Code, Exit, Failure, advice, command};
 use pitr_foundation::StorageUrl;
 use pitr_foundation::cluster::Cluster;
 use pitr_foundation::storage::keys_of_task;
-use pitr_foundation::storage_url::environment;
+use pitr_foundation::storage_url::environment_with;
 use pitr_operations::log;
 use pitr_operations::snapshot::backup::{Progress, Request};
 use pitr_operations::snapshot::due;
@@ -70,10 +70,11 @@ pub async fn run(args: Args) -> Outcome {
     let cluster = args.pd.connect().await?;
     let task = choose_task(&cluster, &args).await?;
     let rate_limit = args.ratelimit.unwrap_or_default();
+    let clouds = environment_with(args.storage.as_ref());
     let request = Request {
         keys: keys_of_task(&task.info, &args.keys.read()?)?,
-        storage: task.info.storage.unwrap_or_default(),
-        clouds: environment(),
+        storage: clouds.complete(task.info.storage.unwrap_or_default()),
+        clouds,
         ranges: task.ranges,
         at: None,
         archive: None,

@@ -94,6 +94,7 @@ pub fn tikv_pitr_into(stdout: impl Into<Stdio>, args: &[&str]) -> Ran {
         .args(args)
         .stdout(stdout)
         .env("TIKV_PITR_LOG", "warn")
+        .env("AWS_EC2_METADATA_DISABLED", "true")
         .env("XDG_CACHE_HOME", cache_home())
         .output()
         .expect("the binary starts");

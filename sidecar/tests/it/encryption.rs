@@ -274,7 +274,7 @@ pub fn log_for_a_while(cluster: &Cluster, archive: &Storage, flags: &[&str]) -> 
     let at = client.now();
     cluster.wait_checkpoint(at);
     cluster
-        .run(&["log", "stop", "--task-name", "t", "--json"])
+        .run(&["log", "stop", "--wait", "0s", "--task-name", "t", "--json"])
         .json();
     sidecar.stop();
     at
@@ -287,10 +287,10 @@ fn foreign_rights(dir: &Path) -> u32 {
 }
 
 #[test]
-fn only_what_was_decrypted_is_private() {
+fn nothing_is_open_to_others_and_what_was_decrypted_is_private() {
     let (key, outputs) = (KeyFile::new(1), tempfile::tempdir().unwrap());
     std::fs::create_dir(outputs.path().join("plain")).unwrap();
-    let usual = foreign_rights(&outputs.path().join("plain"));
+    let usual = foreign_rights(&outputs.path().join("plain")) & 0o070;
 
     let url = key.url();
     for (flags, expected) in [(&["--master-key", &url][..], 0), (&[], usual)] {
@@ -321,6 +321,58 @@ fn only_what_was_decrypted_is_private() {
             [expected; 2]
         );
         assert_eq!(foreign_rights(&archive.dir().join("v1")), usual);
+        assert_eq!(archive.dir().metadata().unwrap().mode() & 0o007, 0);
+    }
+}
+
+#[test]
+fn no_object_of_an_encrypted_log_shows_a_key() {
+    let (cluster, archive, key) = (Cluster::start(), Storage::new(), KeyFile::new(1));
+    let (client, flags) = (Client::of(&cluster), ["--master-key", &key.url()]);
+    cluster.log_start_with(&archive.url(), &flags).json();
+    let sidecar = Sidecar::start(&cluster);
+    let index = b"t\x80\0\0\0\0\0\0\x64_i\x80\0\0\0\0\0\0\x01\x01";
+    // Each stands alone in a slice. The encoding of keys cuts them into groups of eight bytes.
+    for prefix in [&index[..], b"t", b"user/"] {
+        client.put(&[prefix, b"QQQQQQQQQQQQQQQQ@example.com"].concat(), b"1");
+    }
+    let at = client.now();
+    cluster.wait_checkpoint(at);
+    sidecar.stop();
+
+    for file in files_below(archive.dir()) {
+        let bytes = std::fs::read(&file).unwrap();
+        assert!(!bytes.windows(7).any(|part| part == b"QQQQQQQ"), "{file:?}");
+    }
+    assert_restores(&cluster, &archive.url(), at, &flags);
+}
+
+#[test]
+fn a_new_archive_of_stores_that_encrypt_at_rest_needs_a_choice() {
+    const CONFIG: &str = r#"{"security":{"encryption":{"data-encryption-method":"aes256-ctr"}}}"#;
+    let key = KeyFile::new(1);
+    let choices = [
+        ["--master-key", &key.url()],
+        ["--log.crypter.method", "plaintext"],
+    ];
+    for choice in choices {
+        let cluster = Cluster::start_with(|config| {
+            config.advertise_status_addrs =
+                vec![crate::stores::always_answering(CONFIG).to_string()];
+        });
+        let (archive, snapshot) = (Storage::new(), Storage::new());
+        let refused = cluster.log_start(&archive.url());
+        refused.fails_with(11, &["encrypts its data", "--log.crypter.method plaintext"]);
+        assert!(files_below(archive.dir()).is_empty());
+        cluster.log_start_with(&archive.url(), &choice).json();
+
+        let backup = ["backup", "txn", "-s", &snapshot.url(), "--json"];
+        cluster
+            .run(&backup)
+            .fails_with(11, &["--crypter.method plaintext"]);
+        cluster
+            .run(&[&backup[..], &["--crypter.method", "plaintext"]].concat())
+            .json();
     }
 }
 
@@ -517,7 +569,7 @@ fn serve_with_a_key_refuses_a_running_plaintext_log_and_its_advice_encrypts_it()
     assert!(code != 0 && log.contains("without encryption"), "{log}");
 
     cluster
-        .run(&["log", "stop", "--task-name", "t", "--json"])
+        .run(&["log", "stop", "--wait", "0s", "--task-name", "t", "--json"])
         .json();
     let running = serve();
     wait_until("the log continues", || {

@@ -4,6 +4,7 @@ use std::fs;
 use std::path::PathBuf;
 
 use pitr_format::Ts;
+use pitr_format::catalog::ADDITIONS;
 use pitr_format::digest::ScanDigest;
 use pitr_lifecycle::{Setup, Step, World};
 
@@ -42,8 +43,14 @@ impl Modelled {
     /// Runs steps, and writes all objects of the world into the directory. What commands have written there stays, apart from the catalog.
     pub fn steps(&mut self, steps: &[Step]) {
         self.world.run(steps).unwrap();
-        let _ = fs::remove_dir_all(self.path(CATALOG));
+        self.remove_catalog();
         World::export(&self.world.storage, self.storage.dir());
+    }
+
+    /// Makes it an archive that has never had a catalog.
+    pub fn remove_catalog(&self) {
+        let _ = fs::remove_dir_all(self.path(CATALOG));
+        let _ = fs::remove_file(self.path(ADDITIONS));
     }
 
     /// Commits a value and flushes it.

@@ -62,6 +62,30 @@ fn a_log_whose_keys_have_ended_goes_on_with_new_ones_and_lacks_nothing() {
     assert_eq!(cluster.scan_digest(written), target.scan_digest(written));
 }
 
+#[test]
+fn sidecars_log_and_take_snapshots_without_storing_the_keys_of_the_url_in_pd() {
+    let (cluster, dir) = (Cluster::start(), tempfile::tempdir().unwrap());
+    let url = Bucket::of(dir.path()).url();
+    Client::of(&cluster).write(&load(0));
+    let serve = Sidecar::start_with_args(&cluster, "", &["-s", &url]);
+    wait_until("the first snapshot", || {
+        serve.said().contains("a snapshot was taken")
+    });
+    wait_until("the cluster is protected", || {
+        cluster.run(&["status", "-s", &url]).code == 0
+    });
+
+    let registered = Keys::of(&cluster).get("/tidb/br-stream/info/pitr").unwrap();
+    let registered = String::from_utf8_lossy(&registered);
+    assert!(
+        SECRETS.iter().all(|secret| !registered.contains(secret)),
+        "{registered}"
+    );
+    cluster
+        .run(&["snapshot", "create", "-s", &url, "--json"])
+        .json();
+}
+
 /// Another place, or other ranges, is another log.
 #[test]
 fn a_start_with_more_than_new_keys_is_refused_while_the_task_runs() {

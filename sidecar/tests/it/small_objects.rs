@@ -78,7 +78,7 @@ const FINDINGS_OF_COPY: [(&str, &str); 2] = [
     (ADDITIONS, ADDITIONS),
     (
         "tikv-pitr/findings/<n>",
-        "tikv-pitr/findings/0000000000000001",
+        "tikv-pitr/findings/0000000000000002",
     ),
 ];
 

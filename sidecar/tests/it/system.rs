@@ -170,7 +170,10 @@ impl Cluster {
 
     pub fn log_start_with(&self, archive: &str, more: &[&str]) -> Ran {
         let start = ["log", "start", "--task-name", "t", "-s", archive, "--json"];
-        self.run(&[&start[..], more].concat())
+        // The sidecars and commands of the tests have no credentials of their own.
+        let has_credentials = archive.contains("secret-access-key=");
+        let share = has_credentials.then_some("--send-credentials-to-tikv");
+        self.run(&[&start[..], share.as_slice(), more].concat())
     }
 
     pub fn log_status(&self) -> serde_json::Value {
@@ -756,6 +759,7 @@ fn spawn(config: &PathBuf, args: &[&str], level: &str, log: Stdio) -> Child {
         .args(args)
         .env("TIKV_PITR_LOG", level)
         .env("NO_COLOR", "1")
+        .env("AWS_EC2_METADATA_DISABLED", "true")
         .stderr(log)
         .spawn()
         .unwrap()

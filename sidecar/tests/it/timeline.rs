@@ -7,7 +7,7 @@ use pitr_lifecycle::{Setup, Step, World};
 use sha2::{Digest as _, Sha256};
 
 use crate::command::{cache_home, tikv_pitr};
-use crate::modelled::{CATALOG, Modelled, flip_bit};
+use crate::modelled::{Modelled, flip_bit};
 use crate::system::{Client, Cluster, Sidecar, Storage, wait_until};
 
 const START_PROBE: &str = "tikv-pitr/start.json";
@@ -24,7 +24,7 @@ fn an_archive_that_lost_its_ranges_is_restored_completely_or_refused() {
 
     // As a released version has left it.
     fs::remove_file(archive.path(START_PROBE)).unwrap();
-    fs::remove_dir_all(archive.path(CATALOG)).unwrap();
+    archive.remove_catalog();
     let truncate = ["log", "truncate", "--keep-daily", "1", "--yes"];
     for verb in [
         &["gaps"][..],
@@ -83,7 +83,7 @@ fn a_log_is_not_continued_across_any_restore_since_it_was_stopped() {
     let log_and_stop = |name: &str| {
         cluster.wait_checkpoint(client.now());
         cluster
-            .run(&["log", "stop", "--json", "--task-name", name])
+            .run(&["log", "stop", "--wait", "0s", "--json", "--task-name", name])
             .json();
     };
     start("t", &all, &[]).json();
@@ -173,7 +173,7 @@ fn the_loss_of_the_only_snapshot_is_damage() {
             &["verify", "data"],
         ] {
             if !has_catalog {
-                let _ = fs::remove_dir_all(archive.path(CATALOG));
+                archive.remove_catalog();
             }
             let ran = archive.run(verb);
             let said = format!("{}{}", ran.stdout, ran.stderr);

@@ -91,6 +91,40 @@ pub fn page(cluster: &Cluster, sidecar: &Sidecar) -> serde_json::Value {
 }
 
 #[test]
+fn a_restore_worker_refuses_the_names_that_its_store_refuses() {
+    let authority = Authority::new().unwrap();
+    let site = Site::new(&authority);
+    let mut cluster = site.start_with(|config| {
+        config.tls.as_mut().unwrap().cert_allowed_cn =
+            vec!["sidecar".to_owned(), "person".to_owned()];
+    });
+    cluster.tls = Some(site.config("sidecar"));
+    let worker = Sidecar::start_with_args(&cluster, "", &["--restore-addr", "127.0.0.1:0"]);
+    let address = || {
+        let said = worker.said();
+        let (_, rest) = said.split_once("the restore worker is up addr=")?;
+        Some(rest.split_once('\n')?.0.trim().to_owned())
+    };
+    wait_until("the worker is up", || address().is_some());
+
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    for (who, is_admitted) in [("person", true), ("cluster", false)] {
+        let security = pitr_cluster::tls::Security::load(site.config(who)).unwrap();
+        let answer = runtime.block_on(pitr_foundation::cluster::pages::get(
+            &security,
+            &address().unwrap(),
+            "/",
+        ));
+        assert_eq!(answer.is_ok(), is_admitted, "{who}: {answer:?}");
+    }
+    wait_until("the refusal is logged", || {
+        worker
+            .said()
+            .contains("is not in the store's `cert-allowed-cn`")
+    });
+}
+
+#[test]
 fn with_certificates_everything_from_start_to_restore_goes_by_tls() {
     let authority = Authority::new().unwrap();
     let site = Site::new(&authority);

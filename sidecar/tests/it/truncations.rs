@@ -116,7 +116,7 @@ fn a_damaged_safepoint_does_not_remove_the_snapshot_that_it_hides() {
         )
         .unwrap();
         if !has_catalog {
-            fs::remove_dir_all(archive.path(CATALOG)).unwrap();
+            archive.remove_catalog();
         }
         keep_daily(&archive, "7");
         keep_daily(&archive, "7");
@@ -144,7 +144,7 @@ fn a_new_copy_does_not_adopt_a_safepoint_that_is_too_late() {
             keep_daily(&archive, "1");
         }
         if !has_catalog {
-            fs::remove_dir_all(archive.path(CATALOG)).unwrap();
+            archive.remove_catalog();
         }
         fs::write(archive.path(SAFEPOINT), end.prev().to_string()).unwrap();
 
@@ -170,7 +170,34 @@ fn objects_that_come_back_from_a_copy_after_a_truncation_are_not_removed_again()
     let checked = archive.run(&["verify", "data"]);
     assert!((checked.stdout + &checked.stderr).contains("delete `tikv-pitr/catalog/`"));
     fs::remove_dir_all(archive.path(CATALOG)).unwrap();
-    archive.assert_restores(early);
+    let at = early.to_string();
+    let restored = archive.run(&["verify", "restore", "--accept-doubts", "--at", &at]);
+    assert_eq!(restored.json()["scan_digest"], archive.digest(early));
+}
+
+#[test]
+fn a_lost_catalog_leaves_the_log_unproven_and_pinned_until_the_user_releases_it() {
+    let (archive, early) = with_two_snapshots();
+    let at = early.to_string();
+    archive.run(&["keep", "audit", "--at", &at]).json();
+    fs::remove_dir_all(archive.path("tikv-pitr/holds")).unwrap();
+    fs::remove_dir_all(archive.path(CATALOG)).unwrap();
+
+    // Before and after the catalog is rebuilt.
+    for _ in 0..2 {
+        let restored = archive.run(&["verify", "restore", "--at", &at]);
+        assert_eq!(restored.code, 23, "{}", restored.stderr);
+        assert!((restored.stdout + &restored.stderr).contains("the catalog was lost"));
+        keep_daily(&archive, "1");
+        assert!(!archive.path(SAFEPOINT).exists());
+
+        let checked = archive.run(&["verify", "data"]);
+        assert!((checked.stdout + &checked.stderr).contains("release catalog-lost"));
+    }
+
+    archive.run(&["release", "catalog-lost"]).json();
+    keep_daily(&archive, "1");
+    assert!(archive.path(SAFEPOINT).exists());
 }
 
 #[test]

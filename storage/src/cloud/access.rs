@@ -28,6 +28,8 @@ pub struct CloudAccess {
     pub profile_region: Option<String>,
     /// Who this process was for AWS before the profile `default` was read, if that decides now.
     pub(super) before_default_profile: Option<AwsIdentity>,
+    /// The storage whose URL this process was given.
+    pub(super) given_place: Option<Location>,
     /// `AWS_ENDPOINT_URL_STS`: where roles are assumed, instead of at the host of the region.
     pub sts_endpoint: Option<String>,
     /// The way out of this network.

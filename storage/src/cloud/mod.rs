@@ -21,6 +21,7 @@ mod answers;
 #[cfg(feature = "cloud")]
 mod connect;
 mod connection_pool;
+mod credentials;
 #[cfg(feature = "cloud")]
 mod google;
 #[cfg(feature = "cloud")]
@@ -65,6 +66,7 @@ pub use crate::redact::Secret;
 pub use access::{AwsIdentity, AzureIdentity, CloudAccess, GoogleIdentity, Token};
 #[doc(hidden)]
 pub use connection_pool::ConnectionPool;
+pub use credentials::{has_credentials, without_credentials};
 #[cfg(feature = "cloud")]
 pub use kms::{Kms, KmsError};
 pub use network::{Network, Proxies};

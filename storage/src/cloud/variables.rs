@@ -53,6 +53,7 @@ impl CloudAccess {
                 ..CloudOptions::default()
             },
             aws,
+            given_place: None,
             before_default_profile,
             azure,
             google,

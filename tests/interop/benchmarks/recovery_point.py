@@ -34,7 +34,7 @@ def seconds_of(ts: int) -> float:
 
 class WithDefaults(Product):
     def serve_flags(self) -> list[str]:
-        return ["-u", self.pd, "-s", self.archive, "--retention", "7d"]
+        return ["-u", self.pd, "-s", self.archive, "--retention", "7d", "--send-credentials-to-tikv"]
 
 
 class Bench(Deployment):

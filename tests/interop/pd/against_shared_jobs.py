@@ -45,7 +45,7 @@ class SharedJobs(unittest.TestCase):
                 self.client.begin().put_together([b"%d-%d" % (part, row)], [random.randbytes(ROW_BYTES // 8).ljust(ROW_BYTES)])
 
         self.bucket.held.add("serve")
-        self.serve("serve", "-s", self.bucket.url, "--store-address", self.cluster.store, "--set=snapshot-rate-limit=1GiB")
+        self.serve("serve", "-s", self.bucket.url, "--send-credentials-to-tikv", "--store-address", self.cluster.store, "--set=snapshot-rate-limit=1GiB")
         self.serve("helper", "--set=coordinator=false")
         wait_until("the helper has done its parts", START_SECONDS, lambda: len(self.work_keys("done")) >= PARTS - 1)
         self.assertEqual(len(self.work_keys("offers")), 2)

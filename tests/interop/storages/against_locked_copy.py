@@ -48,7 +48,7 @@ class LockedCopy(unittest.TestCase):
         mixture, sidecar = Mixture(TxnClient(source.pd), b"bank/", seed=3), Sidecar(place, source, archive)
         for _ in range(50):
             mixture.step()
-        flags = "-s", minio.url("prod"), "--master-key", f"local://{key}"
+        flags = "-s", minio.url("prod"), "--send-credentials-to-tikv", "--master-key", f"local://{key}"
         serve = place.spawn("serve", program, "serve", "--config", sidecar.config, *flags)
         wait_until("the first snapshot", 120, lambda: "a snapshot was taken" in place.path("serve.log").read_text())
         copying = "env", *of_source, *variables(of_vault, "TIKV_PITR_COPY_"), program, "archive", "copy", "-s", archive, "--to", vault

@@ -19,7 +19,7 @@ class VersionedPace(unittest.TestCase):
         self.addCleanup(place.stop_all)
         minio, cluster = Minio(place).start(), Cluster(place, "source").start()
         addresses = "-u", cluster.pd, "--store-address", cluster.store, "--status-addr", "127.0.0.1:0"
-        place.spawn("serve", TARGET / "tikv-pitr", "serve", *addresses, "-s", minio.url("prod"), "--retention", "7d")
+        place.spawn("serve", TARGET / "tikv-pitr", "serve", *addresses, "-s", minio.url("prod"), "--retention", "7d", "--send-credentials-to-tikv")
 
         def has_pace(seconds: int, limit: str) -> bool:
             tasks = json.loads(place.tikv_pitr("log", "status", "-u", cluster.pd, "--json", ends=(0, 10, 21)) or "{}").get("tasks", [])

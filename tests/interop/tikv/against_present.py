@@ -36,6 +36,7 @@ class Present(WithTikv):
         self.place.tikv_pitr("log", "start", "--task-name", "old", *flags)
         # As after `br log start`.
         shutil.rmtree(self.place.path("archive/tikv-pitr/catalog"))
+        self.place.path("archive/tikv-pitr/catalog-additions").unlink()
         self.place.spawn("serve", TARGET / "tikv-pitr", "serve", *flags, "--status-addr", "127.0.0.1:0", "--set=log-backup.max-flush-interval=10s")
 
         def check() -> str:

@@ -126,6 +126,11 @@ impl StoreServer {
         &self.parts.store
     }
 
+    /// The common names of the clients that it admits.
+    pub(crate) fn allowed_names(&self) -> Vec<String> {
+        self.parts.tls.allowed.iter().cloned().collect()
+    }
+
     /// How its status is served.
     pub(crate) fn security(&self) -> &Security {
         &self.parts.tls.security

@@ -18,10 +18,11 @@ pub(crate) async fn serve(listener: TcpListener, server: Arc<StoreServer>) -> Re
         "name": "tikv-pitr-playground",
         "address": server.address().store.to_string(),
     });
+    let config = config(&server);
     let shown = server.clone();
     let router = Router::new()
         .route("/status", get(async move || Json(status)))
-        .route("/config", get(async || Json(config())))
+        .route("/config", get(async move || Json(config)))
         .route("/metrics", get(async move || metrics(&shown)));
     axum::serve(server.security().listen(listener), router)
         .await
@@ -29,9 +30,10 @@ pub(crate) async fn serve(listener: TcpListener, server: Arc<StoreServer>) -> Re
 }
 
 /// The settings that clients look at. The store has no log backup of its own.
-fn config() -> Value {
+fn config(server: &StoreServer) -> Value {
     json!({
         "log-backup": { "enable": false },
+        "security": { "cert-allowed-cn": server.allowed_names() },
         "storage": { "api-version": 1, "enable-ttl": false },
     })
 }

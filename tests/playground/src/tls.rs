@@ -16,7 +16,8 @@ use crate::config::PlaygroundConfig;
 pub(crate) struct Tls {
     /// Of everything that listens; also how stores dial a real PD.
     pub(crate) security: Security,
-    allowed: Arc<BTreeSet<String>>,
+    /// The `cert-allowed-cn` of the stores.
+    pub(crate) allowed: Arc<BTreeSet<String>>,
 }
 
 impl Tls {

@@ -25,7 +25,7 @@ pub struct EncryptionConfig {
     /// is stored in PD.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub data_key_file: Option<PathBuf>,
-    /// Method of the data keys. Default: `aes256-ctr`.
+    /// Method of the data keys. Default: `aes256-ctr`. Without a key, `plaintext` allows an unencrypted archive of stores that encrypt at rest.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub method: Option<String>,
 }
@@ -76,6 +76,7 @@ impl EncryptionConfig {
             masters,
             method: method.filter(|_| self.method.is_some()),
             is_required: false,
+            accepts_plaintext: method.is_none(),
             clouds,
         })
     }

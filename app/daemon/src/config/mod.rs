@@ -91,7 +91,8 @@ pub struct Config {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub keep_timezone: Option<String>,
     /// For TiDB: the location below which `br backup full` writes its folders (`--br-backups`). The log that `br restore point` needs for a
-    /// retained time is never deleted, and `status` shows what BR can restore.
+    /// retained time is never deleted, and `status` shows what BR can restore. `none` lets `retention` delete from a log that BR began
+    /// without regard to its backups.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Option<String>")]
     pub br_backups: Option<StorageUrl>,
@@ -170,7 +171,7 @@ pub struct Config {
     #[serde(alias = "base-make-after", skip_serializing_if = "Option::is_none")]
     pub snapshot_from_archive_after: Option<Percent>,
     /// How often the coordinator test-restores a random point in time of each task, like `verify restore`; 0s turns all periodic checks
-    /// off. For the task in `storage.url`, the default is 1 day, and its archive is also checked for gaps twice a day. It uses one
+    /// off. The default is 1 day. Each archive is also checked for gaps twice a day, and read back within a week. It uses one
     /// processor, and the space of a few regions in `temp-path`. If snapshots are `auto`, the default is a sixth of the keys each day instead.
     pub verify_restore_interval: Span,
     /// The alert `TikvPitrRestoreSlow` fires if a restore to the present would take longer; 0s: never. The estimate uses the speed of the
@@ -252,7 +253,7 @@ impl Default for Config {
             job_cpu_limit: None,
             snapshot_schedule: None,
             snapshot_from_archive_after: None,
-            verify_restore_interval: Span::from_secs(0),
+            verify_restore_interval: Span::from_secs(DAY_SECS),
             restore_time_limit: Span::from_secs(0),
             lag_limit: Span::from_secs(600),
             memory_budget: ByteSize::mib(512),
@@ -292,7 +293,7 @@ pub struct StorageConfig {
     #[schemars(with = "Option<String>")]
     pub url: Option<StorageUrl>,
     /// Give the TiKVs the credentials that this process has for `storage.url`, as BR does. They are stored in PD. Without it, the TiKVs use
-    /// their own credentials or those in the URL.
+    /// their own credentials or those in the URL, which are stored in PD only if TiKV writes the log.
     pub send_credentials_to_tikv: bool,
     /// Additional certificate authorities (PEM) for object storages. A changed file is used without a restart.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -558,7 +559,7 @@ impl Config {
             by_need,
             snapshot_interval: self.snapshot_interval_of(task),
             retention,
-            verify_interval: self.verify_restore_interval_of(task),
+            verify_interval: self.verify_restore_interval.get(),
             is_verify_default: self.derived.verifications,
             // A zero `verify-restore-interval` turns off all checks of the archive in `storage.url`.
             audits: !self.protects(task) || !self.verify_restore_interval.get().is_zero(),
@@ -587,7 +588,7 @@ impl Config {
             && self.store_address.is_none()
     }
 
-    /// `verify-restore-interval` for a task.
+    /// The `verify-restore-interval` that the settings ask for. Without any for this task it is zero, although the default applies.
     pub fn verify_restore_interval_of(&self, task: &Task) -> Duration {
         self.interval_of(
             task,
@@ -656,11 +657,7 @@ impl Config {
         if self.is_sorting_given && sorting("volumes").is_none() {
             self.log_sorting.volumes = self.log_sorting.enable;
         }
-        // Rare snapshots rely on the checks in between.
-        if self.snapshot_interval == Interval::Auto && !is_given("verify-restore-interval") {
-            self.derived.verifications = true;
-            self.verify_restore_interval = Span::from_secs(DAY_SECS);
-        }
+        self.derived.verifications = !is_given("verify-restore-interval");
         let Some(url) = &self.storage.url else {
             return;
         };
@@ -670,15 +667,9 @@ impl Config {
         if !self.coordinator {
             return;
         }
-        self.derived = DerivedIntervals {
-            snapshots: !is_given("snapshot-interval") && !is_given("snapshot-schedule"),
-            verifications: !is_given("verify-restore-interval"),
-        };
+        self.derived.snapshots = !is_given("snapshot-interval") && !is_given("snapshot-schedule");
         if self.derived.snapshots {
             self.snapshot_interval = Interval::Fixed(self.default_snapshot_interval());
-        }
-        if self.derived.verifications {
-            self.verify_restore_interval = Span::from_secs(DAY_SECS);
         }
     }
 
@@ -687,12 +678,9 @@ impl Config {
             check_url(url, "storage.url")?;
         }
         self.copy.check(self.storage.url.as_ref())?;
-        if let Some(url) = &self.br_backups {
+        let is_url = |url: &&StorageUrl| String::from((*url).clone()) != "none";
+        if let Some(url) = self.br_backups.as_ref().filter(is_url) {
             check_url(url, "br-backups")?;
-            if self.storage.url.is_none() {
-                let rule = "needs `storage.url` (`-s`), which names the log of these backups";
-                return refuse("br-backups", String::from(url.clone()), rule);
-            }
             let uri = |url: &StorageUrl| url.location().map(Location::uri).ok();
             if self.storage.url.as_ref().and_then(uri) == uri(url) {
                 let rule = "the location of the full backups, which is not that of the log";
@@ -899,7 +887,7 @@ mod tests {
         let released = Config::parse(SMALLEST).unwrap();
         assert_eq!(
             (released.snapshot_interval, released.verify_restore_interval),
-            (Interval::Fixed(days(0)), days(0))
+            (Interval::Fixed(days(0)), days(1))
         );
     }
 

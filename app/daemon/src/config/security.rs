@@ -25,7 +25,8 @@ pub struct SecurityConfig {
     /// Private key of the certificate (PEM, not encrypted; `--key`).
     #[serde(skip_serializing_if = "Option::is_none")]
     pub key_path: Option<PathBuf>,
-    /// Common names of the clients that may connect; empty: any certificate of the CA.
+    /// Common names of the clients that may connect; empty: any certificate of the CA, but a restore worker or a
+    /// relay then applies the list of its store.
     pub cert_allowed_cn: Vec<String>,
     /// The name in the certificates of PD and the stores, if it differs from their host names. Certificates are always verified.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -279,7 +279,10 @@ fn new_log(config: &Config, url: &StorageUrl) -> Result<Request, StepError> {
 /// The advice of a refused start may name flags that only `log start` has.
 fn advise(failure: Failure) -> Failure {
     if !failure.action.contains("`--")
-        || matches!(failure.code, Code::NoOwnLogBackup | Code::UnsafeTikvVersion)
+        || matches!(
+            failure.code,
+            Code::NoOwnLogBackup | Code::UnsafeTikvVersion | Code::EncryptionNotChosen
+        )
     {
         return failure;
     }

@@ -4,6 +4,8 @@
 //! Whatever answers at the address may be anything: time and size are bounded, and what is not the
 //! page that was asked for is a failure.
 
+pub mod store_security;
+
 use std::io::Read;
 use std::sync::Arc;
 use std::time::Duration;

@@ -98,7 +98,7 @@ pub static UNSAFE_INGEST: Limitation = Limitation {
         Prerelease((9, 0, 0), "beta.2"),
     ],
     what: "ingesting a file can damage transactions that other clients write at the same time",
-    handling: "`restore point --volume` [writes transactions](concepts/guarantees.md#versions-on-which-a-restore-can-damage-live-data).",
+    handling: "`restore point --volume` [writes transactions](concepts/guarantees.md#versions-on-which-a-restore-can-damage-live-data), and refuses `--versions all` (`PITR1107`).",
     source: "`allow_write` in `sst_importer/src/import_file.rs`; issue 19891",
 };
 

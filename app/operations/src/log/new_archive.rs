@@ -8,6 +8,7 @@ use pitr_storage::SharedStorage;
 use pitr_timeline::archive;
 
 use super::notes::Note;
+use super::plaintext::encryption_at_rest::{LOG_CHOICES, require_choice};
 use super::start::{Inspection, Request, Started, hold_gc};
 use crate::preflight::{Exception, storage_contract};
 
@@ -20,6 +21,8 @@ pub(super) async fn begin(
     is_locked: bool,
     started: &mut Started,
 ) -> Result<StartProbe, Failure> {
+    let backend = request.storage_url.location()?.to_backend()?;
+    require_choice(cluster, &backend, request.storage_url.keys(), LOG_CHOICES).await?;
     for (requirement, result) in storage_contract::probe(storage).await? {
         inspection.preflight.require(requirement, result)?;
     }

@@ -24,6 +24,10 @@ pub enum Note {
     NewCredentials,
     /// An archive without a key ring is continued with a key.
     EncryptedFromNow,
+    /// TiKV writes an encrypted log.
+    KeysInMetas,
+    /// The credentials in the URL are not stored in the task.
+    CredentialsWithheld,
     /// The task runs already, and is paused.
     Paused {
         /// Its name.
@@ -87,6 +91,14 @@ impl fmt::Display for Note {
             }
             Note::EncryptedFromNow => f.write_str(
                 "new objects are encrypted; those that were written without a key stay in plaintext until retention deletes them",
+            ),
+            Note::KeysInMetas => f.write_str(
+                "TiKV writes the first and last key of each log file into its metadata without encryption. If keys are \
+                 confidential, as the entries of a unique index can be, let sidecars write the log",
+            ),
+            Note::CredentialsWithheld => f.write_str(
+                "the credentials in the URL are not stored in PD, so every `serve` needs this URL as `-s`, or credentials of \
+                 its own. To store them in the task instead, add `--send-credentials-to-tikv`",
             ),
             Note::Paused { task } => write!(
                 f,

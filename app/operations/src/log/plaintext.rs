@@ -2,6 +2,8 @@
 //!
 //! The state is in PD, so that `status` and the next coordinator find it.
 
+pub mod encryption_at_rest;
+
 use pitr_archive::Env;
 use pitr_archive::encryption::key_rings;
 use pitr_archive::plaintext::Scanner;

@@ -13,6 +13,7 @@ use pitr_foundation::listing::Listing;
 use pitr_foundation::plural::counted;
 use pitr_foundation::{json, size, time};
 use pitr_storage::{SharedStorage, StorageError};
+use pitr_timeline::holds;
 use pitr_timeline::snapshot_folders::folder_of;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -69,6 +70,9 @@ impl PinnedData {
 
 impl fmt::Display for PinnedData {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.pin == holds::LOST_CATALOG_PIN {
+            return f.write_str(&holds::lost_catalog_notice());
+        }
         write!(
             f,
             "the pin `{}` of {} retains about {} outside the retention period",

@@ -152,13 +152,16 @@ pub struct ProtectedClusterSpec {
     /// Starts the log although it can crash this TiKV version, or TiKV ignores its key. It does not permit an unsafe pause or stop.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub allow_unsafe_version: bool,
+    /// Starts an archive without a master key or server-side encryption although the stores encrypt at rest.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub allow_plaintext: bool,
     /// Interval between test restores, such as `1d`. Each restores a random point in time into a temporary directory and verifies it.
-    /// Default: never.
+    /// Default: `1d`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(regex(pattern = r"^[1-9][0-9]{0,4}([mhdwHDW]|min|mo)$"))]
     pub verification_interval: Option<String>,
     /// Maximum time between log flushes, which determines how much recent data is lost if the cluster is lost. Applies only if sidecars
-    /// write the log; TiKV uses its own setting `log-backup.max-flush-interval`. Default: `3m`.
+    /// write the log; TiKV uses its own setting `log-backup.max-flush-interval`. Default: `serve` requests flushes as often as every 5 s.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(regex(pattern = r"^[1-9][0-9]{0,4}([smhSH]|min)$"))]
     pub flush_interval: Option<String>,

@@ -8,6 +8,8 @@ use crate::objects::{Owner, with_digest};
 
 /// Port of a PD.
 const PD_PORT: u16 = 2379;
+/// The label of the pods that may connect. Its value is the name of the view's Service.
+const CLIENT_LABEL: &str = "tikv-pitr.io/view-client";
 /// Written when clients can connect.
 const READY_FILE: &str = "/tmp/view.json";
 
@@ -47,7 +49,7 @@ impl Objects<'_> {
     /// All of them in the namespace. The Deployment comes last: where it is, all others are.
     pub fn namespaced(&self) -> Vec<Value> {
         let owner = Owner::of(self.view);
-        let mut all = vec![self.service(&owner)];
+        let mut all = vec![self.network_policy(&owner), self.service(&owner)];
         if let Some(volume) = &self.view.spec.volume {
             all.extend([self.secret(&owner, volume), self.claim(&owner)]);
         }
@@ -102,6 +104,31 @@ impl Objects<'_> {
             restart_policy: "Always",
         };
         owner.deployment(&name(owner), &pod)
+    }
+
+    /// The view has no authentication, so only labeled pods of its namespace may connect, and the CSI driver that mounts its volume.
+    fn network_policy(&self, owner: &Owner) -> Value {
+        let mut clients = vec![
+            json!({"podSelector": {"matchLabels": {CLIENT_LABEL: owner.service_name("view")}}}),
+        ];
+        if self.view.spec.volume.is_some() {
+            clients.push(json!({
+                "namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": "kube-system"}},
+                "podSelector": {"matchExpressions": [
+                    {"key": "app.kubernetes.io/name", "operator": "In", "values": ["juicefs-csi-driver", "juicefs-mount"]},
+                ]},
+            }));
+        }
+        json!({
+            "apiVersion": "networking.k8s.io/v1",
+            "kind": "NetworkPolicy",
+            "metadata": owner.metadata(&name(owner)),
+            "spec": {
+                "podSelector": {"matchLabels": {"tikv-pitr.io/process": name(owner)}},
+                "policyTypes": ["Ingress"],
+                "ingress": [{"from": clients, "ports": [{"port": PD_PORT, "protocol": "TCP"}]}],
+            },
+        })
     }
 
     fn service(&self, owner: &Owner) -> Value {
@@ -183,9 +210,14 @@ mod tests {
     fn a_view_of_a_volume_has_a_claim_that_its_driver_only_reads() {
         let view = view(Some("photos"));
         let objects = objects(&view);
-        let [service, secret, claim, deployment] = &objects.namespaced()[..] else {
-            panic!("not four objects");
+        let [policy, service, secret, claim, deployment] = &objects.namespaced()[..] else {
+            panic!("not five objects");
         };
+        assert_known_fields::<k8s_openapi::api::networking::v1::NetworkPolicy>(policy);
+        assert_eq!(
+            policy["spec"]["podSelector"]["matchLabels"],
+            service["spec"]["selector"]
+        );
         assert_known_fields::<Service>(service);
         assert_known_fields::<Deployment>(deployment);
         assert_known_fields::<Secret>(secret);
@@ -204,7 +236,10 @@ mod tests {
     #[test]
     fn a_view_of_a_cluster_has_no_volume() {
         let view = view(None);
-        assert_eq!(objects(&view).namespaced().len(), 2);
+        let all = objects(&view).namespaced();
+        assert_eq!(all.len(), 3);
+        let clients = json!([{"podSelector": {"matchLabels": {CLIENT_LABEL: "before-view"}}}]);
+        assert_eq!(all[0]["spec"]["ingress"][0]["from"], clients);
         assert_eq!(objects(&view).persistent_volume(), None);
     }
 
@@ -212,7 +247,7 @@ mod tests {
     fn a_view_that_is_named_after_a_date_has_a_valid_service() {
         let mut view = view(None);
         view.metadata.name = Some("2026-11-22".to_owned());
-        let service = &objects(&view).namespaced()[0];
+        let service = &objects(&view).namespaced()[1];
         assert_eq!(service["metadata"]["name"], "x2026-11-22-view");
         assert_eq!(
             pd_address(&Owner::of(&view), "ns"),

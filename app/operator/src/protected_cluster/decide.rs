@@ -233,6 +233,9 @@ impl Objects<'_> {
         if self.spec.allow_unsafe_version {
             args.push("--allow-unsafe-version");
         }
+        if self.spec.allow_plaintext && self.storage.access.master_key.is_none() {
+            args.push("--log.crypter.method=plaintext");
+        }
         let name = start_job(self.owner, self.storage);
         self.command(&args, true)
             .job(self.owner, &name, Some(START_JOB_STAYS))

@@ -97,6 +97,8 @@ pub(super) struct Loaded {
     pub(super) server_name: Option<ServerName<'static>>,
     /// When our certificate ends, in seconds since 1970.
     pub(super) not_after: i64,
+    /// That of our certificate.
+    pub(super) common_name: Option<String>,
 }
 
 impl Loaded {
@@ -120,6 +122,7 @@ impl Loaded {
             ServerName::try_from(name.clone()).map_err(|_| TlsError::DomainName { name })
         });
         Ok(Loaded {
+            common_name: chain.first().and_then(peer::common_name),
             client: client(&provider, &roots, &chain, key.clone_key(), config)?,
             server: Arc::new(server(&provider, roots, chain, key, config)?),
             server_name: server_name.transpose()?,

@@ -15,6 +15,7 @@ use tokio_rustls::server::TlsStream;
 use tokio_rustls::{Accept, TlsAcceptor};
 use tonic::transport::server::Connected;
 
+use super::admission::Admission;
 use super::peer::common_name;
 use super::{Credentials, Security};
 
@@ -23,7 +24,7 @@ const EXHAUSTED: Duration = Duration::from_secs(1);
 
 /// Takes connections; each with the certificates that are there when it begins. Handshakes run side
 /// by side and have ten seconds. For `axum::serve`; its streams are fit for tonic's server too.
-pub struct Listener(Kind);
+pub struct Listener(Kind, Option<Admission>);
 
 enum Kind {
     Plain(TcpListener),
@@ -54,18 +55,29 @@ impl AsyncTls<TcpStream> for Acceptor {
 impl Security {
     /// Takes connections of clients that have a certificate; of all in plaintext.
     pub fn listen(&self, listener: TcpListener) -> Listener {
-        Listener(match &self.0 {
+        let kind = match &self.0 {
             Some(credentials) => {
                 Kind::Tls(TlsListener::new(Acceptor(credentials.clone()), listener))
             }
             None => Kind::Plain(listener),
-        })
+        };
+        Listener(kind, self.1.clone())
     }
 }
 
 impl Listener {
-    /// The next connection. Failed handshakes are logged, with who failed.
+    /// The next connection. Failed handshakes and refused clients are logged.
     pub async fn accept(&mut self) -> (ServerStream, SocketAddr) {
+        loop {
+            let (stream, client) = self.accept_any().await;
+            match self.1.as_ref().map_or(Ok(()), |admit| admit(&stream)) {
+                Ok(()) => return (stream, client),
+                Err(reason) => tracing::warn!(%client, "a client was refused: {reason}"),
+            }
+        }
+    }
+
+    async fn accept_any(&mut self) -> (ServerStream, SocketAddr) {
         loop {
             let refused = match &mut self.0 {
                 Kind::Plain(listener) => match listener.accept().await {
@@ -120,8 +132,8 @@ impl axum::serve::Listener for Listener {
 }
 
 impl ServerStream {
-    /// `None` without a name, and in plaintext.
-    fn client_name(&self) -> Option<String> {
+    /// The common name of the client; `None` without one, and in plaintext.
+    pub fn client_name(&self) -> Option<String> {
         match self {
             ServerStream::Plain(_) => None,
             ServerStream::Tls(stream) => {

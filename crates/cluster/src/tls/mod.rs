@@ -11,6 +11,7 @@
 //! depends on the certificates and not on a URL's scheme, as with PD's own clients; only the weaker way,
 //! `https://` without certificates, is refused.
 
+mod admission;
 mod connect;
 mod files;
 mod listen;
@@ -51,7 +52,7 @@ pub struct TlsConfig {
 
 /// Whether connections are encrypted, and with what; cheap to share. The default is plaintext.
 #[derive(Clone, Default)]
-pub struct Security(Option<Arc<Credentials>>);
+pub struct Security(Option<Arc<Credentials>>, Option<admission::Admission>);
 
 impl std::fmt::Debug for Security {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -93,7 +94,7 @@ impl Security {
         let files = Files::read(&config)?;
         let loaded = Arc::new(Loaded::parse(&files, &config)?);
         warn_of_end(&config, &loaded);
-        Ok(Security(Some(Arc::new(Credentials {
+        let credentials = Credentials {
             config,
             state: Mutex::new(State {
                 files,
@@ -102,7 +103,8 @@ impl Security {
                 reloads: 0,
                 complaint: None,
             }),
-        }))))
+        };
+        Ok(Security(Some(Arc::new(credentials)), None))
     }
 
     /// Whether connections are encrypted.

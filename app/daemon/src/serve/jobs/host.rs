@@ -105,12 +105,11 @@ impl SourceCluster for TaskHost {
     }
 
     async fn ensure_snapshot(&self, max_age: Duration) -> Result<Option<SnapshotReport>, Failure> {
+        let clouds =
+            storage::pooled_environment(&self.runner.config.storage, &self.runner.connections);
         let request = Request {
-            storage: self.task.info.storage.clone().unwrap_or_default(),
-            clouds: storage::pooled_environment(
-                &self.runner.config.storage,
-                &self.runner.connections,
-            ),
+            storage: clouds.complete(self.task.info.storage.clone().unwrap_or_default()),
+            clouds,
             ranges: self.task.ranges.clone(),
             at: None,
             archive: None,

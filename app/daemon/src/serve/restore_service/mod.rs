@@ -38,7 +38,7 @@ use tonic::service::Routes;
 
 use super::reporting::Reports;
 use super::startup::startup_retry::retry_step;
-use super::startup::{self, addresses, listeners, memory};
+use super::startup::{self, addresses, listeners, memory, store_clients};
 use crate::config::Config;
 use crate::serve::stop::stopped;
 use access::Access;
@@ -177,7 +177,7 @@ impl RestoreService {
             .map_err(|error| unusable(error.to_string()))?;
         let routes = self.import_routes(OwnRocksDb::new(engine), directory)?;
         self.reports.board.update(|page| page.waiting_for.clear());
-        self.serve(routes).await
+        self.serve(routes, &self.security).await
     }
 
     async fn beside_store(&self) -> Result<(), Failure> {
@@ -191,6 +191,7 @@ impl RestoreService {
             connected = retry_step("the store of the restore worker", |_| {}, connect) => connected?,
             () = stopped(&mut stop) => return Ok(()),
         };
+        let security = store_clients::of_store(config, &self.security, &store).await;
         let locked_dir = memory::restore_directory(config, store.id)?;
         let bound = self.listener.local_addr().map_err(Failure::internal)?;
         let worker = Worker {
@@ -215,7 +216,7 @@ impl RestoreService {
             worker.address,
         ));
         let result = tokio::select! {
-            result = self.serve(routes) => result,
+            result = self.serve(routes, &security) => result,
             () = gate.release_when_idle() => Ok(()),
         };
         // Without PD, the registration ends with its lease.
@@ -251,7 +252,7 @@ impl RestoreService {
         )))
     }
 
-    async fn serve(&self, routes: Routes) -> Result<(), Failure> {
+    async fn serve(&self, routes: Routes, security: &Security) -> Result<(), Failure> {
         let listener = self
             .listener
             .try_clone()
@@ -261,7 +262,7 @@ impl RestoreService {
         tracing::info!(%addr, "the restore worker is up");
         let mut stop = self.stop.clone();
         tokio::select! {
-            ended = axum::serve(self.security.listen(listener), routes.into_axum_router()) => ended.map_err(Failure::internal),
+            ended = axum::serve(security.listen(listener), routes.into_axum_router()) => ended.map_err(Failure::internal),
             () = stopped(&mut stop) => Ok(()),
         }
     }

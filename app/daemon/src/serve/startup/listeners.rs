@@ -8,7 +8,7 @@ use pitr_foundation::cluster::Cluster;
 use pitr_proto::metapb;
 use tonic::service::Routes;
 
-use super::addresses;
+use super::{addresses, store_clients};
 use crate::admin::http;
 use crate::config::{Config, effective};
 use crate::front::grpc::{self, FrontError};
@@ -54,11 +54,13 @@ pub(super) async fn log_backup(
             ));
     }
     let is_relay = config.relay || is_peer_address(config, store);
+    let mut security = cluster.pd.security().clone();
     if is_relay {
-        warn_of_open_relay(config, addr, "read and write all data");
+        warn_of_open_relay(&security, addr, "read and write all data");
+        security = store_clients::of_store(config, &security, store).await;
     }
     let relayed = is_relay.then_some(store_address);
-    let started = grpc::start(addr, routes, relayed, cluster.pd.security()).await;
+    let started = grpc::start(addr, routes, relayed, &security).await;
     let front = started.map_err(|error| match error {
         FrontError::Listen { addr, source } => {
             bind_failure("the log backup service", addr, &source)
@@ -69,12 +71,11 @@ pub(super) async fn log_backup(
     Ok(front)
 }
 
-/// A relay calls the store with the certificate of the sidecar, and so bypasses the store's allowed names.
-fn warn_of_open_relay(config: &Config, addr: SocketAddr, risk: &str) {
-    if config.security.cert_allowed_cn.is_empty() {
+fn warn_of_open_relay(security: &Security, addr: SocketAddr, risk: &str) {
+    if !security.is_on() {
         tracing::warn!(
             %addr,
-            "this port forwards calls to the store, so its clients can {risk}: use TLS, and set `security.cert-allowed-cn` as in TiKV"
+            "this port forwards calls to the store, so its clients can {risk}: use TLS"
         );
     }
 }
@@ -102,10 +103,11 @@ pub(in crate::serve) async fn status_front(
     let (Some(addr), Some(store)) = (config.front_status_addr, &config.store_status_addr) else {
         return Ok(None);
     };
+    let security = &store_clients::of_status_address(config, security, store.clone()).await;
     let store = store
         .parse()
         .map_err(|error| Failure::from_error(Code::BadConfig, &error))?;
-    warn_of_open_relay(config, addr, "change its configuration");
+    warn_of_open_relay(security, addr, "change its configuration");
     let front = status::start(addr, store, security, reports.metrics.clone())
         .await
         .map_err(|error| bind_failure("the status front", addr, &error))?;

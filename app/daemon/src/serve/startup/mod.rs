@@ -7,6 +7,7 @@ pub(super) mod secrets;
 pub(super) mod startup_check;
 pub(super) mod startup_retry;
 pub(super) mod store;
+pub(super) mod store_clients;
 
 use std::net::SocketAddr;
 use std::sync::Arc;

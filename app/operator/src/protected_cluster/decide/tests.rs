@@ -29,6 +29,7 @@ fn object(change: impl FnOnce(&mut ProtectedCluster)) -> ProtectedCluster {
         br_backups: None,
         sort_log: false,
         allow_unsafe_version: false,
+        allow_plaintext: false,
         snapshot_schedule: None,
         time_zone: None,
         verification_interval: None,

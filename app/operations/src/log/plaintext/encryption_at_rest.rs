@@ -1,0 +1,83 @@
+//! Keeps the data of stores that encrypt at rest out of a plaintext archive, unless the user has chosen one.
+
+use futures::stream::{StreamExt, iter};
+use pitr_cluster::net::status_address;
+use pitr_encryption::Keys;
+use pitr_failure::{Code, Failure};
+use pitr_foundation::cluster::Cluster;
+use pitr_foundation::cluster::pages::store_security::StoreSecurity;
+use pitr_proto::backup::StorageBackend;
+use pitr_proto::backup::storage_backend::Backend;
+use pitr_proto::metapb::Store;
+
+/// Stores that are asked at a time.
+const CONCURRENT_STORES: usize = 16;
+
+/// The flags of a log for [`require_choice`].
+pub const LOG_CHOICES: &str = "encrypt the archive with `--master-key`, or request server-side encryption with `sse` in an S3 URL. \
+    If the storage encrypts by itself, or plaintext is acceptable, add `--log.crypter.method plaintext`";
+/// Those of a standalone snapshot.
+pub const SNAPSHOT_CHOICES: &str = "encrypt the snapshot with `--crypter.method` and `--crypter.key-file`, or request server-side \
+    encryption with `sse` in an S3 URL. \
+    If the storage encrypts by itself, or plaintext is acceptable, add \
+    `--crypter.method plaintext`";
+
+/// Fails if a store encrypts at rest, and the user has chosen neither a key, nor server-side encryption, nor plaintext.
+pub async fn require_choice(
+    cluster: &Cluster,
+    storage: &StorageBackend,
+    keys: &Keys,
+    choices: &str,
+) -> Result<(), Failure> {
+    if !keys.is_empty() || keys.accepts_plaintext || is_encrypted_by_server(storage) {
+        return Ok(());
+    }
+
+    let ask = |store: Store| async move {
+        let address = status_address(&store).await;
+        let settings = StoreSecurity::read(cluster.pd.security(), &address).await;
+        (store, settings)
+    };
+    let asked: Vec<_> = cluster.tikv_stores().await?.into_iter().map(ask).collect();
+    let mut answers = iter(asked).buffered(CONCURRENT_STORES);
+    let mut has_answer = false;
+    while let Some((store, settings)) = answers.next().await {
+        has_answer |= settings.is_ok();
+        if settings.is_ok_and(|settings| settings.encrypts_at_rest()) {
+            let what = "the store encrypts its data at rest, and the backup would not be encrypted";
+            return Err(Failure::new(Code::EncryptionNotChosen, what)
+                .at(format!("store {} at {}", store.id, store.address))
+                .action(choices.to_owned()));
+        }
+    }
+    if !has_answer {
+        tracing::warn!(
+            "cannot check whether the stores encrypt at rest: no status address responds"
+        );
+    }
+    Ok(())
+}
+
+fn is_encrypted_by_server(storage: &StorageBackend) -> bool {
+    match &storage.backend {
+        Some(Backend::S3(s3)) => !s3.sse.is_empty() || !s3.sse_kms_key_id.is_empty(),
+        _ => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_option_of_the_url_counts_as_server_side_encryption() {
+        for (url, expected) in [
+            ("s3://b/p?sse=aws:kms", true),
+            ("s3://b/p", false),
+            ("local:///archive", false),
+        ] {
+            let storage = pitr_storage::backend_of_url(url).unwrap();
+            assert_eq!(is_encrypted_by_server(&storage), expected, "{url}");
+        }
+    }
+}
