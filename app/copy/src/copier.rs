@@ -23,7 +23,7 @@ use crate::destination::{self, open_copy};
 use crate::losses::{self, RecentObjects};
 use crate::report::{CopyReport, MAX_NAMED};
 use crate::transfer::{Options, Progress, Transfer};
-use crate::{checkpoint, findings, log, other_tools, remaining, snapshots, states};
+use crate::{checkpoint, findings, log, other_tools, read_back, remaining, snapshots, states};
 
 /// How often a running copy compares the names of all metas instead of the recent ones, and proves the whole copy.
 const FULL_PASS_INTERVAL: Duration = Duration::from_secs(3600);
@@ -136,6 +136,7 @@ impl Copier {
         let (mut damage, mut retry_at, mut retention_at) =
             (Vec::new(), Instant::now(), Instant::now());
         let mut retention_failure = None;
+        let (mut read_back_at, mut read_back_failure) = (Instant::now(), None);
         loop {
             let (mut start, mut failure) = (self.start_pass(), None);
             if damage.is_empty() || retry_at <= Instant::now() {
@@ -165,14 +166,39 @@ impl Copier {
             }
             let is_reported = copied.is_err();
             report(copied).await;
+            if !is_reported && read_back_at <= Instant::now() {
+                let log_meanwhile = async {
+                    loop {
+                        sleep(schedule.interval).await;
+                        report(Box::pin(self.copy_log(self.start_pass(), Vec::new())).await).await;
+                    }
+                };
+                tokio::select! {
+                    read = Box::pin(self.read_back()) => read_back_failure = read.err(),
+                    () = log_meanwhile => {}
+                }
+                read_back_at = Instant::now()
+                    + match &read_back_failure {
+                        Some(failure) if failure.code == Code::ArchiveDamaged => {
+                            read_back::INTERVAL_AFTER_DAMAGE
+                        }
+                        _ => read_back::INTERVAL,
+                    };
+            }
             if let Some(failure) = failure
                 .or(retention_failure.clone())
+                .or(read_back_failure.clone())
                 .filter(|_| !is_reported)
             {
                 report(Err(failure)).await;
             }
             sleep(schedule.interval).await;
         }
+    }
+
+    /// Reads all of the copy if that was not done for a week, and repairs it from the source.
+    pub async fn read_back(&self) -> Result<(), Failure> {
+        read_back::run_if_due(&self.transfer).await
     }
 
     /// Deletes from the copy what no point in time within `period` needs.

@@ -22,6 +22,7 @@ mod log;
 mod losses;
 mod mirror;
 mod other_tools;
+mod read_back;
 mod remaining;
 pub mod repair;
 mod report;

@@ -10,6 +10,8 @@ use pitr_foundation::time;
 use pitr_operations::retention::long_term::store_policy;
 use pitr_operations::retention::period::{Expired, Expiry};
 use pitr_operations::retention::{Safeguards, require_intact};
+use pitr_operations::status::health::LOG_OF_BR;
+use pitr_storage::SharedStorage;
 use pitr_timeline::br;
 use pitr_timeline::running::require_deletions;
 use pitr_timeline::states::PolicyChange;
@@ -30,6 +32,7 @@ pub struct RetentionJob {
     period: Duration,
     pause: Duration,
     needs_br_pin: bool,
+    protects_logs_of_br: bool,
     policy: PolicyChange,
     routine: Routine,
     /// Everything before this snapshot is deleted, so there is nothing to plan until the next one is old enough.
@@ -44,6 +47,7 @@ impl RetentionJob {
             // Soon, so that a process which is restarted often deletes at all; not at once, so that a mistyped period can be corrected.
             pause: flush_interval,
             needs_br_pin: false,
+            protects_logs_of_br: false,
             policy: PolicyChange::default(),
             routine: Routine::default(),
             deleted_before: None,
@@ -72,6 +76,15 @@ impl RetentionJob {
     pub fn with_br_backups(self, needs_br_pin: bool) -> Self {
         RetentionJob {
             needs_br_pin,
+            ..self
+        }
+    }
+
+    /// If set, nothing is deleted from a log that BR began, unless [its backups are known](Self::with_br_backups).
+    #[must_use]
+    pub fn protecting_logs_of_br(self, protects_logs_of_br: bool) -> Self {
+        RetentionJob {
+            protects_logs_of_br,
             ..self
         }
     }
@@ -109,6 +122,9 @@ impl<H: Host> Job<H> for RetentionJob {
             .await?;
         }
         // Reported from the first run on, not only once something has expired.
+        if self.protects_logs_of_br && !self.needs_br_pin {
+            refuse_log_of_br(&storage).await?;
+        }
         require_deletions(&storage).await?;
 
         let (catalog, now) = (read_catalog(host).await?, host.now().await?);
@@ -148,6 +164,18 @@ impl<H: Host> Job<H> for RetentionJob {
         self.pause = MAX_INTERVAL.min(self.period / RUNS_PER_PERIOD);
         Ok(())
     }
+}
+
+/// Only our own start probes the ranges of a log.
+async fn refuse_log_of_br(storage: &SharedStorage) -> Result<(), Failure> {
+    let archive = pitr_timeline::catalog::open(storage).await?;
+    if archive.info.start_probe.is_some() {
+        return Ok(());
+    }
+    Err(Failure::new(Code::BadConfig, LOG_OF_BR)
+        .at(storage.uri())
+        .effect("nothing is deleted, and the log continues")
+        .action("restart `serve` with `--br-backups URL`, the location of the full backups, or with `--br-backups none` if you do not restore with BR"))
 }
 
 /// The next run reads the snapshot from the start. If that is always interrupted, `status` has to show why the storage grows.

@@ -52,8 +52,7 @@ impl Routine {
                 self.verify_interval.as_secs()
             },
             rotates: by_need && checks,
-            // An upgrade must not begin to read years of snapshots every week.
-            reads_back: checks && (by_need || self.retention.is_some()),
+            reads_back: checks,
             ..Cadence::default()
         }
     }

@@ -1,6 +1,6 @@
 //! Takes a new snapshot of each task into its archive whenever the newest is too old, so that restores stay fast, and where the
-//! newest state cannot be restored with those that there are: one is damaged, the log has a gap, or it was truncated past all of
-//! them. Only in one process.
+//! newest state cannot be restored exactly with those that there are: one is damaged, the log has a gap or an unproven interval, or it
+//! was truncated past all of them. Only in one process.
 
 use std::time::Duration;
 
@@ -10,6 +10,7 @@ use pitr_failure::Failure;
 use pitr_format::Ts;
 use pitr_format::catalog::upkeep::Cadence;
 use pitr_format::catalog::{Catalog, DamagedObject};
+use pitr_format::finding::Finding;
 use pitr_foundation::time;
 use pitr_foundation::time::Schedule;
 use pitr_operations::snapshot::{due, request};
@@ -82,11 +83,14 @@ pub struct Snapshots {
     known_losses: RecordedLosses,
 }
 
-/// The losses that readers and checks have recorded. Reading them takes far fewer requests than the verdict.
+/// The losses and doubts that readers and checks have recorded. Reading them takes far fewer requests than the verdict.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct RecordedLosses {
     damage: Vec<DamagedObject>,
     missing: Vec<(Ts, Ts)>,
+    /// The end of the newest interval that has no seal.
+    unsealed_until: Option<Ts>,
+    findings: Vec<Finding>,
 }
 
 impl RecordedLosses {
@@ -96,6 +100,8 @@ impl RecordedLosses {
         Ok(RecordedLosses {
             damage: catalog.damage.clone(),
             missing: check.missing(),
+            findings: catalog.findings().to_vec(),
+            unsealed_until: catalog.seals.uncounted.iter().map(|times| times.to).max(),
         })
     }
 }

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use pitr_failure::Failure;
+use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
 use pitr_foundation::time;
 use pitr_operations::verification::{self, lost_meta};
@@ -69,8 +69,11 @@ impl<H: Host> Job<H> for Verifications {
         let reported = last_runs::read(&storage)
             .await
             .map(|runs| host.report_verifications(runs));
-        verified?;
-        Ok(reported?)
+        match verified {
+            // `status` reports a missing snapshot.
+            Err(failure) if failure.code != Code::NotProvenEmpty => Err(failure),
+            _ => Ok(reported?),
+        }
     }
 }
 

@@ -4,6 +4,7 @@
 //! is one that was written to since it was restored, unless the changes may be lost. Files in the bucket stay: they belong to
 //! the living volume too.
 
+use pitr_cluster::tasks::imports::REMOVAL_NAME;
 use pitr_failure::{Code, Failure};
 use pitr_format::{EncodedRange, Ts};
 use pitr_foundation::cluster::Cluster;
@@ -12,6 +13,7 @@ use pitr_storage::cloud::CloudAccess;
 use pitr_timeline::VolumeRename;
 use schemars::JsonSchema;
 use serde::Serialize;
+use uuid::Uuid;
 
 use super::registration::{self, RegisteredRestore, Registration};
 use super::volume_restore::{VolumeOrigin, VolumeRestore};
@@ -93,7 +95,7 @@ pub async fn remove(
             is_resumed: true,
             identity: plan.origin.identity.clone(),
         }),
-        shared_name: None,
+        shared_name: Some(format!("{REMOVAL_NAME}{}-", Uuid::new_v4())),
     };
     let registration = Registration::enter(cluster, registered).await?;
     let removed = remove_registered(cluster, &registration, plan, discard_changes).await;

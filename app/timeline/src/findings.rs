@@ -13,7 +13,11 @@ use crate::catalog;
 pub async fn record(archive: &Archive, findings: &[Finding]) -> Result<(), Failure> {
     let add = |catalog: &mut Catalog| {
         for finding in findings {
-            catalog.put_finding(finding);
+            if catalog.key_ring.is_some() {
+                catalog.put_finding(&finding.clone().concealed());
+            } else {
+                catalog.put_finding(finding);
+            }
         }
     };
     catalog::record(archive, add).await.map(drop)
@@ -30,6 +34,21 @@ pub async fn end_unmonitored(archive: &Archive, end: Option<Ts>) -> Result<(), F
             finding.to = end;
             catalog.put_finding(&finding);
         }
+    };
+    catalog::record(archive, change).await.map(drop)
+}
+
+/// Records an interval that nobody has watched. It replaces the open ones, and begins no later than they do.
+pub async fn record_unwatched(archive: &Archive, finding: &Finding) -> Result<(), Failure> {
+    let change = |catalog: &mut Catalog| {
+        let open: Vec<_> = unmonitored(catalog).cloned().collect();
+        catalog.retain_findings(|known| !open.contains(known));
+
+        let mut finding = finding.clone();
+        finding.from = open
+            .iter()
+            .fold(finding.from, |from, known| from.min(known.from));
+        catalog.put_finding(&finding);
     };
     catalog::record(archive, change).await.map(drop)
 }

@@ -238,13 +238,38 @@ impl Facts {
         periods
     }
 
-    /// Returns the grade of the [present](Facts::present) if it is inexact or refused, and a new snapshot of the cluster would fix that.
+    /// Returns the grade of the [present](Facts::present) if it is not exact, and a new snapshot of the cluster would improve it.
     pub fn needs_snapshot(&self) -> Option<Grade> {
         let present = self.present();
         let would_help = present.gaps().all(|gap| {
             gap.up_to != Ts::MAX || gap.cause == Cause::NoSnapshot || gap.cause.is_lack_of_proof()
         });
-        (present.grade >= Grade::Inexact && would_help).then_some(present.grade)
+        let is_needed = match present.grade {
+            Grade::Exact => false,
+            Grade::Unproven => present.gaps().all(|gap| self.end_of_doubt(gap).is_some()),
+            Grade::Inexact | Grade::Refused => would_help,
+        };
+        is_needed.then_some(present.grade)
+    }
+
+    /// Returns since when the oldest doubt about the [present](Facts::present) has been waiting for a snapshot or a seal. `None` if there
+    /// is no doubt, or if one persists until its cause is removed.
+    pub fn doubt_awaits_proof_since(&self) -> Option<Ts> {
+        let present = self.present();
+        let waits_since = |gap: &Gap| {
+            let awaits_seal = gap.cause == Cause::Unsealed;
+            self.end_of_doubt(gap).or(awaits_seal.then_some(gap.after))
+        };
+        present.gaps().map(waits_since).min().flatten()
+    }
+
+    /// Returns `None` while the doubt grows with the log, so that it would also affect the times after a new snapshot.
+    fn end_of_doubt(&self, gap: &Gap) -> Option<Ts> {
+        match gap.cause {
+            Cause::UncapturedInSnapshot => Some(gap.after),
+            Cause::Unsealed if Some(gap.up_to) >= self.log_end => None,
+            _ => (gap.up_to != Ts::MAX).then_some(gap.up_to),
+        }
     }
 
     /// Returns the first snapshot from `time` on that no gap surrounds.

@@ -278,10 +278,26 @@ fn a_snapshot_is_needed_if_it_would_help() {
         (gap(3, 5, Cause::Missing), Some(Grade::Refused)),
         (delete(10, 11), Some(Grade::Inexact)),
         (delete(1, 2), None),
-        (gap(3, 5, Cause::Unsealed), None),
+        (gap(3, 5, Cause::Unsealed), Some(Grade::Unproven)),
+        (gap(3, 100, Cause::Unsealed), None),
+        (gap(3, OPEN, Cause::Unmonitored(String::new())), None),
         (gap(3, OPEN, Cause::Imported), None),
     ] {
         assert_eq!(archive(&[(2, 2)], &[gap]).needs_snapshot(), expected);
+    }
+}
+
+#[test]
+fn a_doubt_awaits_its_proof_unless_its_cause_persists() {
+    let unwatched = |from, to| gap(from, to, Cause::Unmonitored(String::new()));
+    for (gaps, expected) in [
+        (vec![], None),
+        (vec![unwatched(3, 5), unwatched(6, 7)], Some(ts(5))),
+        (vec![gap(4, 100, Cause::Unsealed)], Some(ts(4))),
+        (vec![unwatched(3, 5), unwatched(6, OPEN)], None),
+    ] {
+        let facts = archive(&[(2, 2)], &gaps);
+        assert_eq!(facts.doubt_awaits_proof_since(), expected, "{gaps:?}");
     }
 }
 

@@ -11,6 +11,17 @@ use crate::own_log::{PROCESS_START, sum_of};
 /// Begins the key under which the coordinator stores the [`Readings`] whose changes are recorded in an archive.
 pub const COUNTERS: &str = "/tikv-pitr/v1/store-counters/";
 
+/// Every replica counts the Raft commands that it applies.
+const APPLIED: &str = "tikv_raftstore_write_cmd_total";
+const REQUESTS: &str = "tikv_grpc_msg_duration_seconds_count";
+const RAW_WRITES: [&str; 5] = [
+    "\"raw_put\"",
+    "\"raw_batch_put\"",
+    "\"raw_delete\"",
+    "\"raw_batch_delete\"",
+    "\"raw_compare_and_swap\"",
+];
+
 /// What a store has counted since its process started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Counts {
@@ -20,6 +31,14 @@ pub struct Counts {
     ingests: u64,
     /// When the version of the schema of TiDB was committed.
     schema: u64,
+    /// The range deletes that its replicas have applied; `None` if the store does not show them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    applied_deletes: Option<u64>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    raw_writes: Option<u64>,
+    /// Whether the counts begin after the time of their reading, which stands still while stores cannot be read.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_partial: bool,
 }
 
 /// By store: a time before its counts were read, and these.
@@ -39,11 +58,7 @@ impl Counts {
         let page = String::from_utf8_lossy(page);
         Counts {
             started: sum_of(&page, PROCESS_START, ""),
-            deletes: sum_of(
-                &page,
-                "tikv_grpc_msg_duration_seconds_count",
-                "\"kv_delete_range\"",
-            ),
+            deletes: sum_of(&page, REQUESTS, "\"kv_delete_range\""),
             // Unlike the count of the requests, this one is never late.
             destroys: sum_of(
                 &page,
@@ -52,7 +67,38 @@ impl Counts {
             ),
             ingests: sum_of(&page, "tikv_import_ingest_count_count", ""),
             schema: 0,
+            applied_deletes: page
+                .contains(APPLIED)
+                .then(|| sum_of(&page, APPLIED, "\"delete_range\"")),
+            raw_writes: Some(
+                RAW_WRITES
+                    .iter()
+                    .map(|kind| sum_of(&page, REQUESTS, kind))
+                    .sum(),
+            ),
+            is_partial: false,
         }
+    }
+
+    /// Returns the number of all requests in the metrics of a store; `None` unless it is a TiKV, whose threads buffer their counts.
+    pub fn buffered_requests(page: &[u8]) -> Option<u64> {
+        let page = String::from_utf8_lossy(page);
+        page.contains(APPLIED).then(|| sum_of(&page, REQUESTS, ""))
+    }
+
+    /// Returns whether the counts alone rule out a change after `time`: the process is older, and has never seen one.
+    pub fn are_clean_since(&self, time: Ts, has_tidb: bool) -> bool {
+        self.started.saturating_mul(1000) <= time.physical_ms()
+            && self.applied_deletes.unwrap_or_default() == 0
+            && self.since(Counts::default(), has_tidb).next().is_none()
+    }
+
+    /// Returns whether a client has written RawKV data since `before`.
+    pub fn has_raw_writes_since(&self, before: &Counts) -> bool {
+        if self.has_restarted_since(before) {
+            return self.raw_writes > Some(0);
+        }
+        before.raw_writes.is_some() && self.raw_writes > before.raw_writes
     }
 
     /// Returns whether the counts belong to a later process of the store.
@@ -103,6 +149,21 @@ pub fn changes(
     earliest.into_iter().map(change).collect()
 }
 
+/// The range delete that a replica has applied between two readings. It reveals a request to a store whose own count is lost. A replica
+/// may show a part of its count long after the request, and applies old commands again after a restart, so this is no use otherwise.
+pub fn applied_delete(before: &Readings, after: &Readings, now: Ts) -> Option<UnloggedChange> {
+    let risen = after.iter().filter_map(|(store, (_, counts))| {
+        let (at, known) = before.get(store)?;
+        let has_risen = counts.applied_deletes? > known.applied_deletes?;
+        (has_risen && !counts.has_restarted_since(known)).then_some(*at)
+    });
+    Some(UnloggedChange {
+        kind: UnloggedKind::RangeDelete,
+        from: Ts::new(risen.min()?),
+        to: now,
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::UnloggedKind::{Ingest, RangeDelete};
@@ -135,6 +196,28 @@ mod tests {
                 "{after:?}"
             );
         }
+    }
+
+    #[test]
+    fn a_replica_reveals_a_range_delete_unless_it_has_restarted() {
+        let reading = |started: u64, applied: u64| {
+            let page = format!(
+                "process_start_time_seconds {started}\n{APPLIED}{{type=\"delete\"}} 50\n{APPLIED}{{type=\"delete_range\"}} {applied}\n"
+            );
+            Readings::from([(1, (10, Counts::read(page.as_bytes())))])
+        };
+        let found =
+            |before: &Readings, after| applied_delete(before, &after, Ts::new(20)).is_some();
+        assert!(found(&reading(1, 3), reading(1, 4)));
+        assert!(!found(&reading(1, 3), reading(1, 3)));
+        assert!(!found(&reading(1, 3), reading(2, 6)));
+
+        let released =
+            r#"{"1":[10,{"started":1,"deletes":0,"destroys":0,"ingests":0,"schema":0}]}"#;
+        assert!(!found(
+            &serde_json::from_str(released).unwrap(),
+            reading(1, 3)
+        ));
     }
 
     #[test]

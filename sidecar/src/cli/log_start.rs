@@ -67,8 +67,8 @@ pub struct Args {
     /// Start although sidecars of an older version run, which do not log the keys that begin with `r`. Otherwise it has no effect.
     #[arg(long, hide_short_help = true)]
     allow_r: bool,
-    /// Start although there are RawKV keys shorter than 8 bytes. A write to such a key crashes TiKV while a log runs. The search for them
-    /// takes at most 10 s.
+    /// Start although there is RawKV data. It is not logged, and a write to a raw key shorter than 8 bytes crashes TiKV while a log runs.
+    /// The search for it takes at most 10 s.
     #[arg(long, hide_short_help = true)]
     allow_raw_keys: bool,
     /// Start although the storage does not support conditional writes. No other task may ever use this storage.
@@ -82,7 +82,8 @@ pub struct Args {
     /// were rolled back.
     #[arg(long, hide_short_help = true)]
     same_history: bool,
-    /// Give the TiKVs the storage credentials of this process, as BR does. They are stored in PD. Default: only credentials in the URL.
+    /// Give the TiKVs the storage credentials of this process, as BR does. They are stored in PD. Default: only credentials in the URL,
+    /// and only if TiKV writes the log.
     #[arg(long)]
     send_credentials_to_tikv: bool,
     /// Also take a snapshot, so that data from before the log can be restored. Run the command again to finish an interrupted snapshot.

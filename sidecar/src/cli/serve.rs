@@ -47,7 +47,7 @@ pub struct Args {
     retention: Option<String>,
     #[command(flatten)]
     keep: KeepArgs,
-    /// For TiDB: retain the log that the full backups of BR below this location need.
+    /// For TiDB: retain the log that the full backups of BR below this location need; `none` if you do not restore with BR.
     #[arg(long, value_name = "URL", hide_short_help = true)]
     br_backups: Option<String>,
     /// Maintain a second copy of the archive in this storage.

@@ -174,7 +174,10 @@ fn a_log_that_no_snapshot_has_confirmed_for_eight_days_is_overdue() {
     let (client, archive) = (Client::of(&cluster), Storage::new());
     client.put(b"older than the log", b"1");
     cluster.log_start(&archive.url()).json();
-    let serve = Sidecar::start_with(&cluster, "pause-lag-limit = \"30d\"");
+    let serve = Sidecar::start_with(
+        &cluster,
+        "pause-lag-limit = \"30d\"\nverify-restore-interval = \"0s\"",
+    );
     let advance = |minutes: u64| {
         delay_ms.fetch_sub(minutes * MINUTE_MS, Ordering::Relaxed);
         cluster.wait_checkpoint(client.now());
@@ -198,13 +201,36 @@ fn a_log_that_no_snapshot_has_confirmed_for_eight_days_is_overdue() {
 }
 
 #[test]
-fn status_and_check_say_that_nothing_checks_a_log_until_serve_has_its_archive() {
+fn retention_deletes_nothing_from_a_log_of_br_until_the_user_decides() {
+    let (cluster, archive) = (Cluster::start(), Storage::new());
+    let url = archive.url();
+    cluster.log_start(&url).json();
+    // As after `br log start`.
+    std::fs::remove_dir_all(archive.dir().join("tikv-pitr")).unwrap();
+    let status = || cluster.run(&["status"]);
+
+    let flags = ["-s", &url, "--retention", "7d", "--br-backups", "none"];
+    let undecided = Sidecar::start_with_args(&cluster, "", &flags[..4]);
+    wait_until("the refusal is a fault", || {
+        let status = status();
+        status.code == 21 && status.stdout.contains("BR began this log")
+    });
+    cluster.wait_checkpoint(Client::of(&cluster).now());
+    undecided.stop();
+
+    let decided = Sidecar::start_with_args(&cluster, "", &flags);
+    wait_until("retention runs", || status().code == 0);
+    decided.stop();
+}
+
+#[test]
+fn every_log_is_checked_unless_that_is_turned_off() {
     let (cluster, archive) = (Cluster::start(), Storage::new());
     let url = archive.url();
     cluster.log_start(&url).json();
     let unchecked = "nothing checks this log, and only a new snapshot audits it";
 
-    let plain = Sidecar::start(&cluster);
+    let plain = Sidecar::start_with(&cluster, "verify-restore-interval = \"0s\"");
     wait_until("the log is protected, but not checked", || {
         let text = cluster.run(&["status"]).stdout;
         text.starts_with("protected: yes") && text.contains(unchecked)
@@ -213,7 +239,7 @@ fn status_and_check_say_that_nothing_checks_a_log_until_serve_has_its_archive() 
     assert!(text.contains(unchecked), "{text}");
     plain.stop();
 
-    let configured = Sidecar::start_with_args(&cluster, "", &["-s", &url]);
+    let configured = Sidecar::start(&cluster);
     wait_until("the log is checked", || {
         let text = cluster.run(&["status", "--verbose"]).stdout;
         text.contains("completeness: ") && !text.contains("nothing checks")

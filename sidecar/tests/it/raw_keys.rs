@@ -1,5 +1,5 @@
-//! RawKV data beside transactional data: `log start` finds it, refuses the keys that would end a TiKV, and
-//! warns of the others; regions that begin at raw keys hide nothing from any verb.
+//! RawKV data beside transactional data: `log start` finds and refuses it, and a running log
+//! reports its clients; regions that begin at raw keys hide nothing from any verb.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use pitr_format::{EncodedRange, object_name};
 use serde_json::Value;
 
 use crate::command::tikv_pitr;
-use crate::system::{Client, Cluster, Sidecar, Storage, load};
+use crate::system::{Client, Cluster, Sidecar, Storage, load, wait_until};
 use crate::troubles::assert_restores;
 
 /// Values that lie in the default column family, beside raw keys.
@@ -76,13 +76,17 @@ fn a_raw_key_that_would_end_a_store_is_found_among_others_and_refuses_the_log() 
 }
 
 #[test]
-fn longer_raw_keys_are_warned_of_at_the_start_and_wherever_the_archive_is_looked_at() {
+fn longer_raw_keys_are_refused_too_and_if_allowed_are_named_wherever_the_archive_is_read() {
     let (cluster, archive) = (Cluster::start(), Storage::new());
     let client = Client::of(&cluster);
     client.write(&demo());
     client.put_raw(b"usertable:user1");
     client.split_at_raw(b"usertable:user1");
-    let started = cluster.log_start(&archive.url()).json();
+    let refused = cluster.log_start(&archive.url());
+    assert_eq!(refused.error()["code"], "PITR1317");
+    let started = cluster
+        .log_start_with(&archive.url(), &["--allow-raw-keys"])
+        .json();
     let key = hex::encode(b"usertable:user1");
     assert!(notes(&started).contains(&key), "{started}");
     assert_eq!(started["raw_keys"]["key"], key);
@@ -166,6 +170,24 @@ fn a_task_that_runs_is_not_refused_for_a_raw_key_that_came_later() {
 }
 
 #[test]
+fn a_raw_write_is_a_fault_of_a_running_log_and_does_not_stop_it() {
+    let (cluster, archive) = (Cluster::start(), Storage::new());
+    let client = Client::of(&cluster);
+    cluster.log_start(&archive.url()).json();
+    let sidecar = Sidecar::start(&cluster);
+    wait_until("the log protects", || cluster.run(&["status"]).code == 0);
+
+    client.put_raw(b"usertable:user1");
+    cluster.wait_checkpoint(client.now());
+    wait_until("the client is reported", || {
+        let status = cluster.run(&["status"]);
+        status.code == 21 && status.stdout.contains("a RawKV client was writing")
+    });
+    cluster.wait_checkpoint(client.now());
+    sidecar.stop();
+}
+
+#[test]
 fn regions_that_begin_at_raw_keys_hide_no_transactional_key() {
     let (cluster, archive) = (Cluster::start(), Storage::new());
     let client = Client::of(&cluster);
@@ -184,7 +206,9 @@ fn regions_that_begin_at_raw_keys_hide_no_transactional_key() {
     }
     assert_eq!(cluster.scan_digest(now), before);
 
-    let started = cluster.log_start(&archive.url()).json();
+    let started = cluster
+        .log_start_with(&archive.url(), &["--allow-raw-keys"])
+        .json();
     assert!(notes(&started).contains("RawKV"), "{started}");
     let sidecar = Sidecar::start(&cluster);
     client.write(&load(1));

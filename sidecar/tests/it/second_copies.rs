@@ -36,6 +36,33 @@ fn flip_a_bit(file: &PathBuf) {
 }
 
 #[test]
+fn changed_bytes_of_a_copy_are_found_and_replaced_within_a_week() {
+    let ((_cluster, archive, _), second) = (logged(), Storage::new());
+    copy(&archive.url(), &second.url()).json();
+    let let_a_week_pass = || {
+        let storage = pitr_storage::open_url(&second.url()).unwrap();
+        let clock = pitr_env::SystemClock::new();
+        let updating = pitr_archive::catalog::update(storage.as_ref(), &clock, |catalog| {
+            catalog.upkeep.log_read_at = catalog.upkeep.log_read_at.earlier(7 * 24 * 3_600_000);
+        });
+        let runtime = tokio::runtime::Runtime::new().unwrap();
+        runtime.block_on(updating).unwrap();
+    };
+
+    let file = first_of(&second, "log");
+    let intact = std::fs::read(&file).unwrap();
+    flip_a_bit(&file);
+    let_a_week_pass();
+    copy(&archive.url(), &second.url()).json();
+    assert_eq!(std::fs::read(&file).unwrap(), intact);
+
+    flip_a_bit(&file);
+    flip_a_bit(&archive.dir().join(file.strip_prefix(second.dir()).unwrap()));
+    let_a_week_pass();
+    assert_eq!(copy(&archive.url(), &second.url()).code, 20);
+}
+
+#[test]
 fn serve_maintains_a_copy_that_outlives_the_archive_and_reports_its_lag() {
     let (cluster, archive, second, key) = (
         Cluster::start(),
@@ -365,6 +392,11 @@ fn any_object_that_is_missing_or_truncated_in_the_copy_is_copied_again() {
                 ran.stderr
             );
             assert_eq!(ran.json()["restorable"], expected["restorable"], "{name:?}");
+            if name.ends_with("catalog-additions") {
+                // Only its existence matters.
+                assert!(harmed.exists());
+                continue;
+            }
             // Newer versions of these have other names.
             if !name.starts_with("tikv-pitr/catalog") && !name.starts_with("tikv-pitr/claim") {
                 assert_eq!(

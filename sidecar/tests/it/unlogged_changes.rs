@@ -1,6 +1,12 @@
 //! Changes that no log contains, and the snapshots of the cluster that make up for them.
 
+use std::io::{Read, Write};
+use std::net::TcpListener;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
+
 use pitr_cluster::kv::KvClient;
+use pitr_format::catalog::CURRENT;
 use serde_json::{Value, json};
 
 use crate::command::{Ran, tikv_pitr};
@@ -41,6 +47,19 @@ impl Logged {
         String::from_utf8(Keys::of(&self.cluster).get(&key)?).ok()
     }
 
+    fn catalog(&self) -> String {
+        let bytes = std::fs::read(self.archive.dir().join(CURRENT)).unwrap();
+        String::from_utf8_lossy(&bytes).into_owned()
+    }
+
+    /// Waits until the coordinator has accounted for a reading with this text.
+    fn wait_stored(&self, text: &str) {
+        wait_until(text, || {
+            self.stored_counters()
+                .is_some_and(|stored| stored.contains(text))
+        });
+    }
+
     fn delete_range(&self) {
         let delete =
             |pd| async move { KvClient::new(pd).delete_range("a".into(), "b".into()).await };
@@ -52,12 +71,165 @@ impl Logged {
     }
 
     fn warnings(&self) -> Value {
-        self.run(&["gaps"]).json()["warnings"].clone()
+        let ran = self.run(&["gaps"]);
+        assert!([0, 23].contains(&ran.code), "{}", ran.stderr);
+        serde_json::from_str::<Value>(&ran.stdout).unwrap()["warnings"].clone()
     }
 
     fn restore(&self, more: &[&str]) -> Ran {
         let args = ["restore", "point", "-s", &self.archive.url()];
         Cluster::start().run(&[&args[..], more].concat())
+    }
+}
+
+/// The status port of a TiKV whose counters the test sets.
+#[derive(Default)]
+struct StatusPort {
+    started: AtomicU64,
+    applied_deletes: AtomicU64,
+}
+
+impl StatusPort {
+    fn listen() -> (Arc<Self>, String) {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        let port = Arc::new(StatusPort::default());
+        let shared = port.clone();
+        std::thread::spawn(move || {
+            for mut stream in listener.incoming().flatten() {
+                let mut request = [0; 1024];
+                let _ = stream.read(&mut request);
+                let _ = write!(stream, "HTTP/1.0 200 OK\r\n\r\n{}", shared.page(&request));
+            }
+        });
+        (port, address)
+    }
+
+    fn page(&self, request: &[u8]) -> String {
+        if request.starts_with(b"GET /config") {
+            return r#"{"log-backup":{"enable":false}}"#.to_owned();
+        }
+        format!(
+            "process_start_time_seconds {}\ntikv_raftstore_write_cmd_total{{type=\"delete_range\"}} {}\n",
+            self.started.load(SeqCst),
+            self.applied_deletes.load(SeqCst)
+        )
+    }
+}
+
+/// A log without a coordinator, on stores whose restarts the test announces.
+fn with_status_ports(stores: usize) -> (Logged, Vec<Arc<StatusPort>>) {
+    let (ports, addresses): (Vec<_>, Vec<_>) = (0..stores).map(|_| StatusPort::listen()).unzip();
+    let cluster = Cluster::start_with(|config| {
+        config.stores = stores;
+        config.advertise_status_addrs = addresses;
+    });
+    let (client, archive) = (Client::of(&cluster), Storage::new());
+    cluster.log_start(&archive.url()).json();
+    (
+        Logged {
+            cluster,
+            client,
+            archive,
+        },
+        ports,
+    )
+}
+
+#[test]
+fn the_other_replicas_vouch_for_a_restarted_store() {
+    let (logged, ports) = with_status_ports(3);
+    let mut sidecar = Sidecar::start_with(&logged.cluster, QUICK_CHECKS);
+    for (port, started) in ports.iter().zip(101..) {
+        // The coordinator restarts too.
+        sidecar.stop();
+        port.started.store(started, SeqCst);
+        sidecar = Sidecar::start_with(&logged.cluster, QUICK_CHECKS);
+        logged.wait_stored(&format!("\"started\":{started},"));
+    }
+    let catalog = logged.catalog();
+    assert!(
+        !catalog.contains("unmonitored") && !catalog.contains("range_delete"),
+        "{catalog}"
+    );
+    let due = format!("/tikv-pitr/v1/snapshot-due/{}", logged.archive.url());
+    assert!(Keys::of(&logged.cluster).get(&due).is_none());
+
+    // The store that got the request restarts before it is read.
+    sidecar.stop();
+    ports[0].started.store(200, SeqCst);
+    ports[1].applied_deletes.store(3, SeqCst);
+    let sidecar = Sidecar::start_with(&logged.cluster, QUICK_CHECKS);
+    logged.wait_stored("\"started\":200,");
+    let catalog = logged.catalog();
+    assert!(
+        !catalog.contains("unmonitored") && catalog.contains("range_delete"),
+        "{catalog}"
+    );
+    sidecar.stop();
+}
+
+#[test]
+fn a_restart_of_all_replicas_is_unproven_until_serve_has_taken_a_snapshot() {
+    let (logged, ports) = with_status_ports(1);
+    logged.client.put(b"a1", b"1");
+    logged.client.put(b"b1", b"1");
+    // The counts of this request are lost with the process.
+    logged.delete_range();
+    let unwatched = logged.client.now();
+    ports[0].started.store(100, SeqCst);
+
+    let sidecar = Sidecar::start_with(&logged.cluster, QUICK_CHECKS);
+    logged.wait_stored("\"started\":100,");
+    logged.cluster.wait_checkpoint(logged.client.now());
+    let verdict = || logged.cluster.log_status()["tasks"][0]["verdict"].clone();
+    assert!(
+        verdict()["doubts"]
+            .to_string()
+            .contains("cannot be ruled out"),
+        "{}",
+        verdict()
+    );
+    assert_eq!(logged.cluster.run(&["status"]).code, 0);
+
+    wait_until("the present is exact", || verdict()["defect"].is_null());
+    logged.cluster.wait_checkpoint(logged.client.now());
+    sidecar.stop();
+    let latest = logged.restore(&["--json"]).json();
+    assert_eq!(
+        (&latest["verified"], &latest["keys"]),
+        (&json!(true), &json!(1))
+    );
+    let earlier = logged.restore(&["--restored-ts", &unwatched.to_string()]);
+    assert_eq!(earlier.code, 23, "{}", earlier.stderr);
+}
+
+#[test]
+fn a_range_delete_before_the_first_coordinator_or_during_an_import_is_recorded() {
+    for is_importing in [false, true] {
+        let (cluster, archive) = (Cluster::start(), Storage::new());
+        let client = Client::of(&cluster);
+        cluster.log_start(&archive.url()).json();
+        let logged = Logged {
+            cluster,
+            client,
+            archive,
+        };
+        if is_importing {
+            Keys::of(&logged.cluster).put("/tidb/brie/import/lightning/1-7".to_owned(), Vec::new());
+        } else {
+            logged.delete_range();
+        }
+
+        let sidecar = Sidecar::start_with(&logged.cluster, QUICK_CHECKS);
+        if is_importing {
+            logged.cluster.wait_checkpoint(logged.client.now());
+            logged.delete_range();
+        }
+        wait_until("the range delete is recorded", || {
+            logged.catalog().contains("range_delete")
+        });
+        sidecar.stop();
     }
 }
 
@@ -152,7 +324,7 @@ fn a_range_delete_just_before_the_end_of_serve_is_recorded() {
         logged.delete_range();
         logged.cluster.wait_checkpoint(logged.client.now());
         wait_until("the archive reaches the time", || {
-            logged.run(&["scan", "--at", &at.to_string()]).code == 0
+            [0, 23].contains(&logged.run(&["scan", "--at", &at.to_string()]).code)
         });
         end(sidecar);
 
@@ -175,14 +347,23 @@ fn times_are_unproven_while_the_metrics_of_a_store_cannot_be_read() {
     });
 
     client.put(b"a1", b"1");
+    let at = client.now().to_string();
     cluster.wait_checkpoint(client.now());
+    cluster.run(&["status"]).fails_with(21, &["is unproven"]);
+    let check = cluster.run(&["check"]);
+    assert!(
+        check.code != 0 && check.stdout.contains("`server.advertise-status-addr`"),
+        "{}",
+        check.stdout
+    );
     sidecar.stop();
     let verified = tikv_pitr(&[
         "verify",
         "restore",
+        "--accept-doubts",
         "--json",
         "--at",
-        "latest",
+        &at,
         "-s",
         &archive.url(),
     ])

@@ -107,7 +107,7 @@ fn the_recommended_alternatives_are_accepted() {
             .log_start_with(&archive.url(), &["--master-key", &key])
             .json();
         assert!(hazards(&cluster).is_empty(), "{version}");
-        log(&cluster, &["stop"]).json();
+        log(&cluster, &["stop", "--wait", "0s"]).json();
     }
 }
 
@@ -216,7 +216,7 @@ fn a_kms_task_is_changed_only_while_no_tikv_has_it_loaded() {
     log(&cluster, &["resume"]).fails_with(11, &["key add"]);
     log(&cluster, &["resume", ALLOW]).json();
     log(&cluster, &["pause", ALLOW]).json();
-    log(&cluster, &["stop"]).json();
+    log(&cluster, &["stop", "--wait", "0s"]).json();
 }
 
 #[test]
@@ -270,8 +270,9 @@ fn reports_new_plaintext(cluster: &Cluster, archive: &Storage, key: &KeyFile, se
                 .any(|line| line.contains("plaintext") && line.contains(name))
         })
     };
-    let status = cluster.run(&["status"]).stdout;
-    assert!(names_the_file(&status), "{status}");
+    let status = cluster.run(&["status"]);
+    assert_eq!(status.code, 21, "{}", status.stdout);
+    assert!(names_the_file(&status.stdout), "{}", status.stdout);
     wait_until("the page has the plaintext", || {
         serve.page("/").contains("plaintext was written")
     });

@@ -42,7 +42,11 @@ const READS: [&str; 21] = [
 ];
 
 /// Lines of the source that belong to another condition than those that are made here.
-const ELSEWHERE: [(&str, &str); 14] = [
+const ELSEWHERE: [(&str, &str); 16] = [
+    (
+        "/tikv-pitr/v1/metadata-only/",
+        "`volumes --metadata-only` (`test_restored_applications.py`)",
+    ),
     (
         "/tikv-pitr/v1/work/open/",
         "a job with several parts (`test_daily_work.py`)",
@@ -56,6 +60,7 @@ const ELSEWHERE: [(&str, &str); 14] = [
         "/tikv-pitr/v1/plaintext/",
         "an encrypted archive (`unsafe_keys`)",
     ),
+    ("/tikv-pitr/v1/raw-writes/", "a RawKV client (`raw_keys`)"),
     (
         "/tikv-pitr/v1/worker/",
         "a restore worker (`spread_restores`)",

@@ -51,7 +51,7 @@ class Unattended(WithDeployment):
             it.delete_range("destroyed-unseen")
             across = it.write("blind")
             it.wait_status("are not detected")
-            self.assertRegex(it.run("check", "-u", it.pd)[1], "(WARN|FAIL).*are not detected")
+            self.assertRegex(it.run("check", "-u", it.pd)[1], "FAIL.*metrics of the stores")
             # The checkpoint waits for the metrics, for some minutes.
             code, answer = it.scan(across)
             self.assertTrue(code != 0 or "completeness is unknown" in answer, answer)
@@ -98,11 +98,14 @@ class Unattended(WithDeployment):
         end(it.tikv.process, signal.SIGKILL)
         try:
             it.wait_unprotected("no TiKV can be reached")
+            before_restart = it.client.now()
         finally:
             it.tikv.start()
 
         it.client = TxnClient(it.pd)
         it.wait_protected()
+        # No other replica can vouch for the seconds before the restart.
+        self.assert_snapshot_follows(before_restart)
         self.assertEqual(it.scan(it.log("restarted"))[1].count("restarted/"), 20)
 
     def test_the_log_file_of_a_killed_flush_is_deleted_behind_the_truncation_point(self) -> None:

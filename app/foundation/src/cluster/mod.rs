@@ -12,6 +12,7 @@ pub mod raw_keys;
 pub mod reachability;
 pub mod scan;
 pub mod store_metrics;
+pub mod store_readings;
 mod streamed_list;
 pub mod tidb;
 

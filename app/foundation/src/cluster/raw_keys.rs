@@ -1,7 +1,7 @@
 //! RawKV data in the regions of a task. TiKV ends when a raw key shorter than 8 bytes is written in a
 //! region whose changes are tailed (`pitr_cluster::kv::find_raw_keys`), and without a log it does not:
-//! whoever starts one is told. `log start` refuses a cluster that has such keys; where it finds longer
-//! ones it warns, and leaves `tikv-pitr/raw-keys.json` in the archive, from which `log status` and
+//! whoever starts one is told. `log start` refuses a cluster with any raw key, because its client may write a
+//! short one next. If the user insists, it leaves `tikv-pitr/raw-keys.json` in the archive, from which `log status` and
 //! `restore point` warn again.
 //!
 //! ```json
@@ -45,9 +45,6 @@ pub struct RawKeys {
     pub regions_seen: usize,
     /// Regions of the task.
     pub regions: usize,
-    /// Whether a write to the key ends a TiKV whose changes are captured.
-    #[serde(skip)]
-    ends_tikv: bool,
 }
 
 impl RawKeys {
@@ -60,7 +57,6 @@ impl RawKeys {
             keys: search.keys,
             regions_seen: search.looked_into,
             regions: search.regions,
-            ends_tikv: found.is_some_and(|found| found.ends_tikv()),
         }
     }
 
@@ -69,12 +65,12 @@ impl RawKeys {
         self.key.is_some()
     }
 
-    /// Fails if a write to the key that was found ends a TiKV.
-    pub fn refuse_short(&self) -> Result<(), Failure> {
-        if !self.ends_tikv {
+    /// Fails if the search found a raw key.
+    pub fn refuse(&self) -> Result<(), Failure> {
+        if !self.were_found() {
             return Ok(());
         }
-        let what = "there are RawKV keys shorter than 8 bytes, and a write to one of them crashes a TiKV whose changes are captured";
+        let what = "there is RawKV data, which no log contains, and a write to a raw key shorter than 8 bytes crashes a TiKV whose changes are captured";
         Err(Failure::new(Code::ShortRawKeys, what).at(self.to_string()))
     }
 

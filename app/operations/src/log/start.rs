@@ -18,11 +18,11 @@ use pitr_failure::{Code, Failure, advice, command};
 use pitr_format::Ts;
 use pitr_format::start_probe::StartProbe;
 use pitr_foundation::cluster::raw_keys::{self, RawKeys};
-use pitr_foundation::cluster::{Cluster, advancer, gc_holds, reachability, tidb};
+use pitr_foundation::cluster::{Cluster, advancer, gc_holds, reachability, store_readings, tidb};
 use pitr_foundation::juicefs::{self, MetadataUrls};
 use pitr_foundation::ranges::RawRange;
 use pitr_foundation::source::Source;
-use pitr_foundation::storage::refuse_archive_tiers;
+use pitr_foundation::storage::{refuse_archive_tiers, uri_of_task};
 use pitr_foundation::time::{self, Point};
 use pitr_foundation::{StorageUrl, tikv_version};
 use pitr_proto::backup::{
@@ -31,7 +31,9 @@ use pitr_proto::backup::{
 use pitr_proto::metapb;
 use pitr_restore::last::LastRestore;
 use pitr_restore::registration;
-use pitr_storage::cloud::{CloudAccess, with_write_checksums};
+use pitr_storage::cloud::{
+    CloudAccess, has_credentials, with_write_checksums, without_credentials,
+};
 use pitr_storage::{Location, SharedStorage};
 use pitr_timeline::archive::{self, Found};
 use pitr_timeline::catalog;
@@ -151,6 +153,27 @@ impl Destination {
             notes,
         })
     }
+
+    /// Like [`Destination::open`], without the credentials of the URL where the task does not need them.
+    ///
+    /// Sidecars have their own, except that those of a task which already stores credentials may rely on them.
+    async fn for_task(cluster: &Cluster, request: &Request) -> Result<Self, Failure> {
+        let mut destination = Destination::open(request).await?;
+        if request.source != Source::Cdc
+            || request.sends_credentials
+            || !has_credentials(&destination.backend)
+        {
+            return Ok(destination);
+        }
+
+        let running = cluster.tasks.find(&request.task).await?;
+        let registered = running.and_then(|(task, _)| task.info.storage);
+        if !registered.as_ref().is_some_and(has_credentials) {
+            destination.backend = without_credentials(destination.backend);
+            destination.notes.push(Note::CredentialsWithheld);
+        }
+        Ok(destination)
+    }
 }
 
 /// Adds the keys of this process to a storage that is described to the TiKVs.
@@ -175,7 +198,7 @@ pub(super) struct Inspection {
 
 /// Compares a request with the task of its name, and changes nothing. Fails if they differ; `None` if there is no such task.
 pub async fn compare(cluster: &Cluster, request: &Request) -> Result<Option<Started>, Failure> {
-    let destination = Destination::open(request).await?;
+    let destination = Destination::for_task(cluster, request).await?;
     already_running::find(cluster, request, &destination).await
 }
 
@@ -183,7 +206,7 @@ pub async fn compare(cluster: &Cluster, request: &Request) -> Result<Option<Star
 pub async fn start(cluster: &Cluster, request: Request) -> Result<Started, Failure> {
     keys::check_name(&request.task)?;
     refuse_many_ranges(&request.ranges)?;
-    let destination = Destination::open(&request).await?;
+    let destination = Destination::for_task(cluster, &request).await?;
     let Destination {
         backend, storage, ..
     } = &destination;
@@ -203,6 +226,7 @@ pub async fn start(cluster: &Cluster, request: Request) -> Result<Started, Failu
         return Ok(running);
     }
     refuse_running(cluster, &request, backend).await?;
+    let counts = store_readings::before_start(cluster).await;
     let (mut inspection, mut started) = inspect(cluster, &request, &destination).await?;
     let found = archive::look(storage).await?;
     // Before the archive is changed.
@@ -239,10 +263,21 @@ pub async fn start(cluster: &Cluster, request: Request) -> Result<Started, Failu
         rotation::enroll(storage, archive_keys).await?;
         if request.source == Source::Builtin {
             pitr_encryption::sharing::share_key_files(storage, archive_keys).await?;
+            started.notes.push(Note::KeysInMetas);
         }
     }
     if let Some(raw_keys) = &started.raw_keys {
         raw_keys::keep(storage, raw_keys).await?;
+    }
+    if probe.is_some() && started.start_ts == inspection.now {
+        let at_start = |(store, counts)| (store, (started.start_ts.get(), counts));
+        let readings = counts.into_iter().map(at_start).collect();
+        let info = StreamBackupTaskInfo {
+            storage: Some(backend.clone()),
+            ..StreamBackupTaskInfo::default()
+        };
+        let uri = uri_of_task(&info);
+        store_readings::store(cluster, &uri, &readings).await?;
     }
     let registered = register(
         cluster,
@@ -292,7 +327,7 @@ pub(super) async fn inspect(
     let end_ts = resolve_end(request.end.as_ref(), now)?;
     let raw_keys = raw_keys::look(cluster, &request.ranges, request.source, now).await?;
     if let Some(raw_keys) = &raw_keys {
-        preflight.require(&HARMLESS_RAW_KEYS, raw_keys.refuse_short())?;
+        preflight.require(&HARMLESS_RAW_KEYS, raw_keys.refuse())?;
     }
     let mut notes = inspect_source(cluster, request, &stores, now, &mut preflight).await?;
     let key = request.security_config()?;

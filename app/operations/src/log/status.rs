@@ -530,10 +530,11 @@ async fn describe(
     })
 }
 
-/// Returns the hazards of the stores' versions, and the plaintext that was found in an encrypted archive.
+/// Returns the hazards of the stores' versions and of RawKV clients, and the plaintext that was found in an encrypted archive.
 pub(crate) async fn hazards_of(cluster: &Cluster, task: &Task) -> Result<Vec<Hazard>, Failure> {
     let mut found = hazards::of_task(cluster, task).await?;
     found.extend(super::plaintext::hazard(cluster, task).await?);
+    found.extend(crate::preflight::raw_writes::hazard(cluster, task).await?);
     Ok(found)
 }
 

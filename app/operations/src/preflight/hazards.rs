@@ -31,7 +31,7 @@ const GOOGLE_PERMISSION: &str = "; its flushes also fail unless it has the permi
 /// A way in which a task can crash a store or expose data, although its log advances.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 pub struct Hazard {
-    /// A name from the table of TiKV versions, or `plaintext_written`.
+    /// A name from the table of TiKV versions, `raw_writes` or `plaintext_written`.
     pub name: &'static str,
     /// What can happen or has happened, and where.
     pub what: String,

@@ -11,6 +11,7 @@
 pub mod hazards;
 pub mod own_log_backup;
 pub mod prefix_overlap;
+pub mod raw_writes;
 pub mod report;
 pub mod storage_contract;
 
@@ -127,7 +128,7 @@ pub static CAPTURED_KEYS: Requirement = Requirement {
 
 /// Short RawKV keys end a TiKV whose changes are captured.
 pub static HARMLESS_RAW_KEYS: Requirement = Requirement {
-    what: "no RawKV key in the regions of the log is shorter than 8 bytes",
+    what: "the regions of the log contain no RawKV data",
     code: Code::ShortRawKeys,
     log_start: Refuse,
     serve: Ignore,

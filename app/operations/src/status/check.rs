@@ -5,7 +5,9 @@
 use std::path::Path;
 use std::time::Duration;
 
+use futures::{StreamExt, stream};
 use pitr_authority::archive_identity;
+use pitr_cluster::net::status_address;
 use pitr_cluster::pd::is_history_lost;
 use pitr_cluster::tasks::imports;
 use pitr_cluster::tls::Security;
@@ -13,7 +15,7 @@ use pitr_failure::{Code, Failure, NextCommand, advice, command};
 use pitr_format::Ts;
 use pitr_foundation::cluster::members::{self, Member, StoreStatus};
 use pitr_foundation::cluster::task_state::StateOnStore;
-use pitr_foundation::cluster::{Cluster, reachability, tidb};
+use pitr_foundation::cluster::{Cluster, reachability, store_metrics, tidb};
 use pitr_foundation::juicefs::kept::Reach;
 use pitr_foundation::ranges::RawRange;
 use pitr_foundation::source::Source;
@@ -168,6 +170,7 @@ async fn of_cluster(
 ) -> Result<(), Failure> {
     let clouds = &request.clouds;
     of_clock_and_versions(report, cluster).await?;
+    of_status_addresses(report, cluster).await?;
     let members = members::stores(cluster).await?;
     let tasks = Tasks::read(cluster, &members, clouds).await?;
     let writers = Writers {
@@ -193,7 +196,7 @@ async fn of_cluster(
         for hazard in &task.hazards {
             report.mend(
                 format!("safety of {}", task.name),
-                Verdict::Warn,
+                Verdict::Fail,
                 &hazard.what,
                 &hazard.action,
             );
@@ -329,6 +332,35 @@ async fn of_clock_and_versions(report: &mut Report, cluster: &Cluster) -> Result
         &SUPPORTED_TIKV
     };
     report.unmet("stores", requirement, begins_log, &failure);
+    Ok(())
+}
+
+/// Without the metrics of a store, `serve` cannot rule out range deletes and ingests. A store that is down has its own finding.
+async fn of_status_addresses(report: &mut Report, cluster: &Cluster) -> Result<(), Failure> {
+    let mut stores = cluster.tikv_stores().await?;
+    let down = reachability::find_unreachable(&stores).await;
+    stores.retain(|store| !down.contains_key(&store.id));
+    let read = |store: Store| async move {
+        let address = status_address(&store).await;
+        let reason = cluster.metrics.read(&address, Ts::ZERO).await.err()?;
+        Some(format!("store {} at {address:?}: {reason}", store.id))
+    };
+    let reads = stream::iter(stores).map(read);
+    let unread: Vec<_> = reads.buffered(store_metrics::CONCURRENCY).collect().await;
+    let unread: Vec<_> = unread.into_iter().flatten().collect();
+
+    if !unread.is_empty() {
+        report.mend(
+            "metrics of the stores",
+            Verdict::Fail,
+            format!(
+                "cannot be read, so no restore is proven: {}",
+                unread.join("; ")
+            ),
+            "set `server.status-addr` and `server.advertise-status-addr` in the configuration of TiKV to an address that `serve` can \
+             reach, and allow that port in the firewall",
+        );
+    }
     Ok(())
 }
 

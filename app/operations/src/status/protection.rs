@@ -107,6 +107,18 @@ impl Protection {
         self
     }
 
+    /// Adds a fault that belongs to no task. The action of an earlier fault stays, because that is more urgent.
+    pub fn add_fault(&mut self, reason: String, action: Advice) {
+        self.because = Some(match self.because.take() {
+            Some(because) if !self.protected => format!("{because}; {reason}"),
+            _ => reason,
+        });
+        if self.protected {
+            self.protected = false;
+            self.action = action;
+        }
+    }
+
     /// The end of a verb that found nothing worse.
     pub fn judge(&self) -> Result<(), Failure> {
         if self.protected {
@@ -154,11 +166,15 @@ mod tests {
     use crate::log::status::GAP_CODE;
     use crate::log::status::fixture::report;
     use pitr_failure::Exit;
+    use pitr_format::Ts;
     use pitr_foundation::cluster::pause_key::Pause;
     use pitr_foundation::cluster::task_state::{StateOnStore, TaskState};
     use pitr_foundation::time;
     use pitr_timeline::last_proof::Hole;
-    use pitr_timeline::recovery_window::{DamagedSnapshot, RecoverableReport};
+    use pitr_timeline::last_runs::{Kind, LastRun, Outcome};
+    use pitr_timeline::recovery_window::{
+        DamagedSnapshot, Defect, Grade, RecoverableReport, VerdictReport,
+    };
 
     /// A task that runs at two stores, changed.
     fn line(change: impl FnOnce(&mut TaskReport)) -> String {
@@ -318,6 +334,60 @@ mod tests {
             "the job retention is overdue",
         ] {
             assert!(warnings.contains(part), "{warnings}");
+        }
+    }
+
+    #[test]
+    fn a_doubt_is_a_warning_only_while_it_is_being_settled() {
+        let minute = |number: u64| Ts::compose(number * 60_000, 0);
+        let unproven = |deadline: Option<u64>, snapshot_problem: Option<&str>| {
+            line(|task| {
+                task.snapshot_problem = snapshot_problem.map(str::to_owned);
+                task.archive.verdict = Some(VerdictReport {
+                    latest: Some(time::show(minute(20))),
+                    defect: Some(Defect {
+                        grade: Grade::Unproven,
+                        cause: "nobody watched".to_owned(),
+                        action: Advice::default(),
+                        deadline: deadline.map(|at| time::show(minute(at))),
+                    }),
+                    ..VerdictReport::default()
+                });
+            })
+        };
+        let settling = unproven(Some(21), None);
+        assert!(
+            settling.starts_with("protected: yes; ") && settling.contains("settles this by"),
+            "{settling}"
+        );
+
+        let fault = "protected: no, because task t: the latest state is unproven: nobody watched";
+        assert_eq!(unproven(Some(19), None), fault);
+        assert_eq!(unproven(None, None), fault);
+        assert_eq!(unproven(Some(21), Some("the disk is full")), fault);
+    }
+
+    #[test]
+    fn a_failed_verification_is_a_fault_until_a_snapshot_follows() {
+        for (snapshot, start) in [(3, "protected: no, because "), (6, "protected: yes; ")] {
+            let shown = line(|task| {
+                task.archive.snapshots = vec![time::show(Ts::new(snapshot))];
+                task.archive.verifications.push(LastRun {
+                    kind: Kind::Restore,
+                    at: time::show(Ts::new(5)),
+                    moment: time::show(Ts::new(2)),
+                    milliseconds: 1,
+                    outcome: Outcome::Failed,
+                    keys: 0,
+                    read: None,
+                    share_percent: None,
+                    problem: Some("a checksum differs".to_owned()),
+                });
+            });
+            assert!(
+                shown.starts_with(start) && shown.contains("the last `verify restore`"),
+                "{shown}"
+            );
         }
     }
 

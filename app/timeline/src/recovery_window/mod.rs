@@ -22,7 +22,7 @@ use crate::br::BrWindow;
 use crate::check_ages::OldestChecks;
 use crate::daily_work::SnapshotInterval;
 use crate::last_proof::{Hole, LastProof};
-use crate::last_runs::{LastRun, Outcome};
+use crate::last_runs::LastRun;
 
 pub use facts::ArchiveFacts;
 pub use report::{DamagedSnapshot, Defect, Doubt, Pin, Stretch, VerdictReport};
@@ -187,12 +187,6 @@ impl ArchiveState {
         }
         Some(facts)
     }
-
-    /// A verification whose last result is a failure.
-    pub fn failed_verification(&self) -> Option<&LastRun> {
-        let mut runs = self.verifications.iter();
-        runs.find(|run| run.outcome == Outcome::Failed)
-    }
 }
 
 /// Which moments of an archive can be restored.
@@ -229,7 +223,7 @@ impl RecoveryWindow {
         }
     }
 
-    /// The periods that can be restored only with a warning.
+    /// The periods whose restore is not verified.
     pub fn doubts(&self) -> &[Doubt] {
         &self.verdict.doubts
     }

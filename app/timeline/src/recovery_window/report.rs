@@ -2,13 +2,16 @@
 
 use pitr_archive::verdict::{Cause, Facts, Gap, Grade, Period};
 use pitr_failure::Advice;
-use pitr_format::ts;
+use pitr_format::{Ts, ts};
 use pitr_foundation::time::{self, Shown};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::base::Snapshot;
 use crate::doubts;
+
+/// How long `serve` may take to make an unproven present exact again.
+const SETTLING_MS: u64 = 15 * 60 * 1000;
 
 /// Moments between two others, both included. A snapshot that stands alone is one moment.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -55,16 +58,19 @@ pub struct Defect {
     pub cause: String,
     /// What to do.
     pub action: Advice,
+    /// If the state is unproven: the time by which `serve` should have settled that. Absent if the cause has to be removed first.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub deadline: Option<Shown>,
 }
 
-/// Points in time that can be restored only with a warning. Both ends are included.
+/// Points in time whose restore is not verified. Both ends are included.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Doubt {
     /// The first one.
     pub from: Shown,
     /// The last one.
     pub to: Shown,
-    /// `unproven`, or `inexact` if a restore exits with 23.
+    /// `unproven`, or `inexact` if a restore is known to differ from the cluster.
     pub grade: Grade,
     /// The reason at the start of the period.
     pub cause: String,
@@ -163,9 +169,14 @@ impl Defect {
             (Cause::NoSnapshot, Some(snapshot)) => format!("{}: {}", gap.cause, snapshot.what),
             _ => doubts::describe(&gap),
         };
+        let deadline = facts
+            .doubt_awaits_proof_since()
+            .filter(|_| grade == Grade::Unproven)
+            .map(|since| time::show(Ts::compose(since.physical_ms() + SETTLING_MS, 0)));
         Some(Defect {
             grade,
             cause,
+            deadline,
             action: doubts::remedy(&gap),
         })
     }

@@ -45,6 +45,11 @@ impl Import {
         self.name().starts_with(imports::OWN_NAME)
     }
 
+    /// Returns whether this is the removal of a volume that we have restored.
+    pub fn is_removal(&self) -> bool {
+        self.name().starts_with(imports::REMOVAL_NAME)
+    }
+
     /// Returns whether this is a restore by BR. `br restore point` writes rows with their old commit timestamps, which a
     /// change stream delivers without their prewrites.
     pub fn is_br_restore(&self) -> bool {

@@ -20,6 +20,8 @@ pub const RUNNING: &str = "/tidb/brie/import";
 pub const OWN_NAME: &str = "tikv-pitr-";
 /// Begins the names under which a standby is registered, so that no log and no restore starts in it.
 pub const STANDBY_NAME: &str = "tikv-pitr-standby-";
+/// Begins the names under which a restored volume is removed, which is our only use of a range delete.
+pub const REMOVAL_NAME: &str = "tikv-pitr-removal-";
 /// What the last restore of ours did; it stays, so that one that came and went is seen as well.
 pub const LAST_RESTORE: &str = "/tikv-pitr/v1/restore";
 

@@ -137,7 +137,8 @@ pub(super) async fn run(args: Args) -> Outcome {
         report.restorable = copier.restorable().await?;
     }
     args.output.show(&report, || text(&report))?;
-    report.judge().map(|()| Exit::Ok)
+    report.judge()?;
+    Box::pin(copier.read_back()).await.map(|()| Exit::Ok)
 }
 
 /// Copies until a signal arrives.

@@ -1,140 +1,107 @@
-//! Decides for which interval range deletes and ingested files cannot be detected, because the metrics of a running store cannot be read.
+//! Decides which stores can vouch for the time since the last check. No I/O.
 //!
-//! The counters of a store are cumulative. So the interval is withdrawn if the same process can be read again, and remains only if the
-//! store has restarted, or was never read before.
+//! Counters are cumulative, so a store vouches for that time if the same process is read before and after it. Every replica counts a range
+//! delete or an ingest, so one such store for each region is enough.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use pitr_coordinator::store_counts::Readings;
+use pitr_coordinator::store_counts::{Counts, Readings};
 use pitr_format::Ts;
-use pitr_format::finding::{Finding, FindingKind};
 
-/// What has to be recorded.
-#[derive(Debug, PartialEq, Eq)]
-pub(super) enum Blindness {
-    /// It has begun.
-    Began(Finding),
-    /// It is over, and what was missed cannot be found any more.
-    Ended,
-    /// It is over, and the counters cover the whole interval.
-    Withdrawn,
+/// The schema of TiDB is read like the counts of a store with this id, which none has.
+pub(super) const SCHEMA: u64 = 0;
+
+/// Returns the time up to which every change is recorded, or its interval is recorded as unproven.
+pub(super) fn watched_until(known: &Readings, log_start: Ts) -> Ts {
+    let of_stores = known.iter().filter(|(store, _)| **store != SCHEMA);
+    of_stores.fold(log_start, |latest, (_, (at, _))| latest.max(Ts::new(*at)))
 }
 
-/// The stores that could not be read.
-#[derive(Clone, Default)]
-pub(super) struct BlindStores {
-    /// For each, the time from which nothing is known of it.
-    since: BTreeMap<u64, Ts>,
-    /// Whether the archive has an open finding; `None` until this process has written it.
-    is_recorded: Option<bool>,
-    has_missed_changes: bool,
+/// Returns the stores whose `current` counts include everything after `since`.
+pub(super) fn vouching(
+    known: &Readings,
+    current: &BTreeMap<u64, Counts>,
+    since: Ts,
+    has_tidb: bool,
+) -> BTreeSet<u64> {
+    let vouches = |(store, counts): &(&u64, &Counts)| match known.get(store) {
+        Some((_, before)) => !before.is_partial && !counts.has_restarted_since(before),
+        None => counts.are_clean_since(since, has_tidb),
+    };
+    let stores = current.iter().filter(vouches);
+    stores.map(|(store, _)| *store).collect()
 }
 
-impl BlindStores {
-    /// Notes that the next readings are attributed to an import, so that they show nothing of a blind interval.
-    pub fn discard_readings(&mut self) {
-        self.has_missed_changes = true;
-    }
-
-    /// Takes the `current` readings after the `known` ones. `unread` are the other stores, and `running` those of them that accept
-    /// connections.
-    pub fn update(
-        &mut self,
-        (known, current): (&Readings, &Readings),
-        (unread, running): (&BTreeSet<u64>, &BTreeSet<u64>),
-        now: Ts,
-    ) -> Option<Blindness> {
-        // A new coordinator does not know which stores an open finding concerns.
-        let was_blind = |store: &u64| self.is_recorded.is_none() || self.since.contains_key(store);
-        self.has_missed_changes |= current.iter().any(|(store, (_, counts))| {
-            let before = known.get(store);
-            was_blind(store) && before.is_none_or(|(_, before)| counts.has_restarted_since(before))
-        });
-
-        // One failed reading may be a store that is starting.
-        let blind = running
+/// Adds readings that began after `at`, once the time until then is accounted for.
+pub(super) fn advance(known: &mut Readings, current: &BTreeMap<u64, Counts>, at: Ts) {
+    known.extend(
+        current
             .iter()
-            .filter_map(|store| Some((*self.since.get(store)?, *store)))
-            .min();
-        let is_removed = |store: &u64| !unread.contains(store) && !current.contains_key(store);
-        self.has_missed_changes |= self.since.keys().any(is_removed);
-        self.since.retain(|store, _| unread.contains(store));
-        for store in running {
-            let last_read = known.get(store).map_or(now, |(at, _)| Ts::new(*at));
-            self.since.entry(*store).or_insert(last_read);
-        }
+            .map(|(store, counts)| (*store, (at.get(), *counts))),
+    );
+    for (_, counts) in known.values_mut() {
+        counts.is_partial = false;
+    }
+}
 
-        if self.since.is_empty() {
-            // The finding of an earlier coordinator may concern a store that is down now.
-            if self.is_recorded.is_none() && !unread.is_empty() {
-                return None;
-            }
-            let has_missed_changes = std::mem::take(&mut self.has_missed_changes);
-            return match self.is_recorded.replace(false) {
-                Some(false) => None,
-                _ if has_missed_changes => Some(Blindness::Ended),
-                _ => Some(Blindness::Withdrawn),
-            };
-        }
-
-        let (since, store) = blind.filter(|_| self.is_recorded != Some(true))?;
-        self.is_recorded = Some(true);
-        let detail = format!(
-            "range deletes and ingested files are not detected, because the metrics of store {store} cannot be read"
-        );
-        Some(Blindness::Began(Finding::new(
-            FindingKind::Unmonitored,
-            (since, Ts::MAX),
-            detail,
-        )))
+/// Adds readings while the time after `since` waits for stores that cannot be read.
+pub(super) fn hold(
+    known: &mut Readings,
+    current: &BTreeMap<u64, Counts>,
+    since: Ts,
+    vouching: &BTreeSet<u64>,
+) {
+    for (store, counts) in current {
+        let mut counts = *counts;
+        counts.is_partial = !vouching.contains(store);
+        known.insert(*store, (since.get(), counts));
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use pitr_coordinator::store_counts::Counts;
-
     use super::*;
 
-    fn reading(at: u64, started: u64) -> Readings {
-        let page = format!("process_start_time_seconds {started}\n");
-        Readings::from([(1, (at, Counts::read(page.as_bytes())))])
+    const fn second(number: u64) -> Ts {
+        Ts::compose(number * 1000, 0)
     }
 
-    #[test]
-    fn a_store_that_is_never_read_again_withdraws_nothing() {
-        let (known, none, one) = (reading(10, 1), BTreeSet::new(), BTreeSet::from([1]));
-        let mut stores = BlindStores::default();
-        let mut update = |unread, running| {
-            stores.update((&known, &Readings::new()), (unread, running), Ts::new(50))
+    /// Each store with the start of its process.
+    fn read(stores: &[(u64, u64)], ingests: u64) -> BTreeMap<u64, Counts> {
+        let counts = |(store, started): &(u64, u64)| {
+            let page = format!(
+                "process_start_time_seconds {started}\ntikv_import_ingest_count_count {ingests}\n"
+            );
+            (*store, Counts::read(page.as_bytes()))
         };
-        assert_eq!(update(&one, &none), None);
-        assert_eq!(update(&one, &one), None);
-        assert!(matches!(update(&one, &one), Some(Blindness::Began(_))));
-        assert_eq!(update(&none, &none), Some(Blindness::Ended));
+        stores.iter().map(counts).collect()
     }
 
     #[test]
-    fn blindness_is_withdrawn_only_if_the_same_process_is_read_again() {
-        let (known, none, one) = (reading(10, 1), BTreeSet::new(), BTreeSet::from([1]));
-        for (started, end) in [(1, Blindness::Withdrawn), (2, Blindness::Ended)] {
-            let mut stores = BlindStores::default();
-            let mut update = |current: &Readings, unread, running| {
-                stores.update((&known, current), (unread, running), Ts::new(50))
-            };
-            assert_eq!(update(&known, &none, &none), Some(Blindness::Withdrawn));
+    fn a_first_reading_vouches_only_if_an_older_process_has_counted_nothing() {
+        let vouching = |current| vouching(&Readings::new(), &current, second(10), false);
+        assert_eq!(vouching(read(&[(1, 5), (2, 15)], 0)), [1].into());
+        assert!(vouching(read(&[(1, 5)], 1)).is_empty());
+    }
 
-            // A store that is down changes nothing.
-            for running in [&none, &none, &one] {
-                assert_eq!(update(&Readings::new(), &one, running), None);
-            }
-            let Some(Blindness::Began(finding)) = update(&Readings::new(), &one, &one) else {
-                panic!("the second failure is not recorded");
-            };
-            assert_eq!((finding.from, finding.to), (Ts::new(10), Ts::MAX));
-            assert_eq!(update(&Readings::new(), &one, &none), None);
+    #[test]
+    fn a_restarted_store_vouches_again_once_the_time_of_its_restart_is_accounted_for() {
+        let mut known = Readings::new();
+        advance(&mut known, &read(&[(1, 1), (2, 1)], 0), second(10));
 
-            assert_eq!(update(&reading(60, started), &none, &none), Some(end));
+        // Store 2 cannot be read while store 1 restarts.
+        let current = read(&[(1, 15)], 0);
+        for _ in 0..2 {
+            let since = watched_until(&known, second(2));
+            let stores = vouching(&known, &current, since, false);
+            assert_eq!((since, stores.len()), (second(10), 0));
+            hold(&mut known, &current, since, &stores);
         }
+
+        let current = read(&[(1, 15), (2, 1)], 0);
+        assert_eq!(vouching(&known, &current, second(10), false), [2].into());
+        advance(&mut known, &current, second(30));
+        assert_eq!(watched_until(&known, second(2)), second(30));
+        assert_eq!(vouching(&known, &current, second(30), false), [1, 2].into());
     }
 }

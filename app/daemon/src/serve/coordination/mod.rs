@@ -9,6 +9,8 @@ mod pacing;
 mod peers;
 mod pending_checkpoints;
 mod precedence;
+mod registered_imports;
+mod replicas;
 mod roles;
 mod seals;
 mod small_objects;

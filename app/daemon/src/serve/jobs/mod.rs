@@ -107,7 +107,7 @@ impl JobRunner {
             .with_snapshot_interval(merged.snapshot_interval);
         let is_protected = config.protects(task);
         let flush_interval = config.log_backup.flush_interval();
-        let verify_interval = config.verify_restore_interval_of(task);
+        let verify_interval = config.verify_restore_interval.get();
 
         let snapshots = Snapshots::new(
             config.snapshot_interval_of(task),
@@ -131,7 +131,10 @@ impl JobRunner {
         let is_missing = |job| missing.iter().any(|(other, _)| *other == job);
         let retention = merged.retention_seconds.map(|seconds| {
             RetentionJob::new(Duration::from_secs(seconds), flush_interval)
-                .with_br_backups(config.br_backups.is_some() || is_missing(Upkeep::BrBackups))
+                .with_br_backups(
+                    settings::br_backups_url(config).is_some() || is_missing(Upkeep::BrBackups),
+                )
+                .protecting_logs_of_br(!merged.ignores_br)
                 .with_policy(merged.policy())
                 .with_routine(routine)
         });
@@ -143,11 +146,13 @@ impl JobRunner {
                 .into_iter()
                 .map(|(job, work)| host.repeat(job, Some(MissingWork { work, pause }))),
         );
-        let br_backups = runner.br_backups(&merged).filter(|_| is_protected);
+        let br_backups = runner
+            .br_backups(&merged)
+            .filter(|_| is_protected || config.storage.url.is_none());
         let verifications = (!verify_interval.is_zero())
             .then(|| Verifications::new(verify_interval).with_routine(routine));
         let checks = verifications.is_some().then_some(routine);
-        let checks_gaps = is_protected && !config.verify_restore_interval.get().is_zero();
+        let checks_gaps = !verify_interval.is_zero();
         let audit = routine.audits.then(|| {
             Audit::new(
                 config.unlogged_check_interval.get(),
@@ -221,7 +226,10 @@ impl JobRunner {
     }
 
     fn br_backups(&self, merged: &Settings) -> Option<BrBackups> {
-        let (config, url) = (&self.config, self.config.br_backups.clone()?);
+        let (config, url) = (
+            &self.config,
+            settings::br_backups_url(&self.config)?.clone(),
+        );
         let (shown, settings) = (url.clone().into(), config.storage.clone());
         let connections = self.connections.clone();
         let open =

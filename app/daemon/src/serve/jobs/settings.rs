@@ -12,7 +12,7 @@ use pitr_timeline::states::{PolicyChange, Unit};
 use serde::{Deserialize, Serialize};
 
 use super::upkeep::Upkeep;
-use crate::config::{Config, Interval};
+use crate::config::{Config, Interval, StorageUrl};
 
 /// What one process asks for. It is announced in PD, so it has no credentials.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -28,6 +28,8 @@ pub(in crate::serve) struct Settings {
     pub copy: Option<String>,
     pub copy_retention_seconds: Option<u64>,
     br_backups: Option<String>,
+    /// Whether `br-backups` is `none`.
+    pub ignores_br: bool,
     derives_snapshots: bool,
     verifies: bool,
     pub snapshot_interval: Option<Interval>,
@@ -46,7 +48,8 @@ impl Settings {
             timezone: config.keep_timezone.clone(),
             copy: config.copy.url.clone().map(String::from),
             copy_retention_seconds: config.copy.retention.map(|period| period.get().as_secs()),
-            br_backups: config.br_backups.clone().map(String::from),
+            br_backups: br_backups_url(config).cloned().map(String::from),
+            ignores_br: config.br_backups.is_some() && br_backups_url(config).is_none(),
             snapshot_interval: config.given_snapshot_interval(),
             snapshot_rate_limit: config.snapshot_rate(),
             flush_interval: config.given_flush_interval,
@@ -74,6 +77,7 @@ impl Settings {
         for other in others {
             merged.retention_seconds = merged.retention_seconds.max(other.retention_seconds);
             merged.keep = std::array::from_fn(|unit| merged.keep[unit].max(other.keep[unit]));
+            merged.ignores_br |= other.ignores_br;
             merged.timezone = merged.timezone.or(other.timezone.clone());
             merged.snapshot_interval = shorter([merged.snapshot_interval, other.snapshot_interval]);
             merged.flush_interval = shorter([merged.flush_interval, other.flush_interval]);
@@ -193,6 +197,14 @@ impl Settings {
         }
         flags
     }
+}
+
+/// Returns `br-backups`, unless it is `none`: the only valid value that is no location.
+pub(super) fn br_backups_url(config: &Config) -> Option<&StorageUrl> {
+    config
+        .br_backups
+        .as_ref()
+        .filter(|url| url.location().is_ok())
 }
 
 /// A fixed interval is a promise, which `auto` would not keep.

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::abandoned;
 use super::record::{JOBS, JobRecord, key, lock_key};
-use super::status::{AUDIT_JOB, COMPLETENESS_JOB, JobSettings, JobStatus, VERIFICATION_JOB};
+use super::status::{AUDIT_JOB, COMPLETENESS_JOB, JobSettings, JobStatus};
 use crate::log::flush_pace::FlushPace;
 
 /// The `serve` process that is elected to coordinate.
@@ -120,14 +120,12 @@ impl JobReports {
         let runs = |name: &str| self.jobs.iter().any(|job| job.name == name);
         let missing = if runs(COMPLETENESS_JOB) {
             return text.to_owned();
-        } else if runs(VERIFICATION_JOB) {
-            "nothing checks this log for gaps until a `serve` has `-s` for it"
         } else if runs(AUDIT_JOB) {
-            "nothing checks this log, and only a new snapshot audits it, until a `serve` has `-s` for it"
+            "nothing checks this log, and only a new snapshot audits it, while `verify-restore-interval` is 0s"
         } else if self.jobs.iter().any(|job| job.store_id.is_none()) {
             "nothing checks or audits this log while `verify-restore-interval` is 0s"
         } else {
-            "no process reports checks or audits of this log, which need a `serve` with `-s` for it"
+            "no process reports checks or audits of this log, which need a running `serve`"
         };
 
         format!("{text}; {missing}")
@@ -209,11 +207,7 @@ mod tests {
     fn checks_that_do_not_run_are_named_with_their_setting() {
         let text = |names: &[&str]| reports(names, true, 0).with_missing_checks("never");
 
-        assert_eq!(
-            text(&[AUDIT_JOB, VERIFICATION_JOB, COMPLETENESS_JOB]),
-            "never"
-        );
-        assert!(text(&[AUDIT_JOB, VERIFICATION_JOB]).contains("for gaps until"));
+        assert_eq!(text(&[AUDIT_JOB, COMPLETENESS_JOB]), "never");
         assert!(text(&[AUDIT_JOB]).contains("only a new snapshot audits it"));
         assert!(text(&["index"]).contains("`verify-restore-interval` is 0s"));
         assert!(text(&[]).starts_with("never; no process reports"));

@@ -22,14 +22,14 @@ use crate::retention::pinned::PinnedData;
 /// The number of stores that a description names.
 const NAMED_STORES: usize = 3;
 
-/// What a finding means for new writes.
+/// What a finding means for the protection of the data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Severity {
-    /// They are protected, but something needs attention.
+    /// It is protected, but something needs attention.
     Warning,
-    /// They are not protected: not yet, on request, or because of another `serve` process.
+    /// New writes are not protected: not yet, on request, or because of another `serve` process.
     Waiting,
-    /// They are not protected because of a fault.
+    /// Something is known to be wrong, or a doubt is not being settled.
     Fault,
 }
 
@@ -96,7 +96,9 @@ pub enum Cause<'a> {
     Refused(&'a Defect),
     /// A restore of the latest state differs from the cluster.
     Inexact(&'a Defect),
-    /// A restore of the latest state has no proof.
+    /// A restore of the latest state has no proof yet, and `serve` is within its deadline for one.
+    Settling(&'a Defect),
+    /// A restore of the latest state has no proof, and none is to be expected.
     Unproven(&'a Defect),
     /// Only BR restores the latest state exactly, because a DDL statement has run since the last snapshot.
     OnlyBr,
@@ -106,10 +108,14 @@ pub enum Cause<'a> {
     BrBackups(&'a BrWindow),
     /// The last verification failed.
     VerificationFailed(&'a LastRun),
+    /// The last verification failed, and a snapshot was taken since, so that later times do not depend on what it read.
+    EarlierVerificationFailed(&'a LastRun),
     /// The log was found to differ from the cluster, at times that are still within it.
     Difference(&'a str),
     /// A background job keeps failing, or hangs.
     JobOverdue(&'a JobStatus),
+    /// A background job refuses to run until the user changes the settings.
+    JobRefused(&'a JobStatus),
     /// A snapshot cannot be used.
     DamagedSnapshot(&'a DamagedSnapshot),
     /// Long-term states need a missing or damaged object.
@@ -137,7 +143,7 @@ impl Cause<'_> {
         self.class().0
     }
 
-    /// Returns what it means for new writes.
+    /// Returns what it means for the protection of the data.
     pub fn severity(&self) -> Severity {
         self.class().1
     }
@@ -172,18 +178,21 @@ impl Cause<'_> {
             Cause::SnapshotFails(_) => ("snapshot_fails", Warning),
             Cause::Refused(_) | Cause::CheckpointLost => ("refused", Fault),
             Cause::Inexact(_) => ("inexact", Fault),
-            Cause::Unproven(_) => ("unproven", Warning),
-            Cause::VerificationFailed(_) => ("verification_failed", Warning),
+            Cause::Settling(_) => ("unproven", Warning),
+            Cause::Unproven(_) => ("unproven", Fault),
+            Cause::VerificationFailed(_) => ("verification_failed", Fault),
+            Cause::EarlierVerificationFailed(_) => ("verification_failed", Warning),
             Cause::DamagedSnapshot(_) | Cause::EarlierLoss => ("earlier_loss", Warning),
-            Cause::DamagedStates { .. } | Cause::UnreadableStates(_) => ("long_term", Warning),
+            Cause::DamagedStates { .. } | Cause::UnreadableStates(_) => ("long_term", Fault),
             Cause::Difference(_) => ("difference", Warning),
             Cause::JobOverdue(_) => ("job_overdue", Warning),
+            Cause::JobRefused(_) => ("settings", Fault),
             Cause::IndexRepair => ("index_repair", Warning),
             Cause::OnlyBr => ("only_br", Warning),
             Cause::BrBackups(_) => ("br_backups", Warning),
             Cause::Conflict(_) => ("settings", Warning),
             Cause::Pinned(_) => ("pinned", Warning),
-            Cause::Unsafe(_) => ("unsafe", Warning),
+            Cause::Unsafe(_) => ("unsafe", Fault),
         }
     }
 
@@ -222,16 +231,17 @@ impl Cause<'_> {
             Cause::CheckpointLost
             | Cause::Refused(_)
             | Cause::Inexact(_)
+            | Cause::Settling(_)
             | Cause::Unproven(_)
             | Cause::EarlierLoss => "proof",
-            Cause::VerificationFailed(_) => "verification",
+            Cause::VerificationFailed(_) | Cause::EarlierVerificationFailed(_) => "verification",
             Cause::IndexRepair => "indexes",
             Cause::OnlyBr | Cause::BrBackups(_) => "br",
             Cause::DamagedStates { .. } | Cause::UnreadableStates(_) => "long-term states",
             Cause::Conflict(_) => "settings",
             Cause::Pinned(_) => "pins",
             Cause::Difference(_) => "audit",
-            Cause::JobOverdue(_) => "jobs",
+            Cause::JobOverdue(_) | Cause::JobRefused(_) => "jobs",
             _ => return None,
         })
     }
@@ -297,8 +307,9 @@ impl Cause<'_> {
             Cause::NoSnapshot(defect) | Cause::Refused(defect) | Cause::Inexact(defect) | Cause::Unproven(defect) => {
                 with_archive(&defect.action)
             }
+            Cause::Settling(_) => "no action is needed while `serve` runs".into(),
             Cause::VerificationFailed(run) if run.is_lost_meta() => "copy the missing file of `v1/backupmeta` back, or wait for the snapshot that `serve` takes; then verify the latest time".into(),
-            Cause::VerificationFailed(_) => format!("check the archive with `tikv-pitr verify data -s {url}`, then verify again").into(),
+            Cause::VerificationFailed(_) | Cause::EarlierVerificationFailed(_) => format!("check the archive with `tikv-pitr verify data -s {url}`, then verify again").into(),
             Cause::DamagedSnapshot(_) => advice!["recover the object with `tikv-pitr archive repair -s {url} --from COPY`; if there is no other snapshot, take \
                  one: ", command!["snapshot create", Cluster, "--task-name {name}"]],
             Cause::DamagedStates { .. } => format!("recover the objects with `tikv-pitr archive repair -s {url} --from COPY`, or from an older version of the bucket; then run `tikv-pitr verify data -s {url}`").into(),
@@ -311,7 +322,7 @@ impl Cause<'_> {
                 pinned.pin
             ).into(),
             Cause::Difference(_) => "restore these keys from a time outside that interval, and find out which client wrote them past the log".into(),
-            Cause::JobOverdue(job) => match job.current_failure() {
+            Cause::JobOverdue(job) | Cause::JobRefused(job) => match job.current_failure() {
                 Some(failure) if !failure.action.is_empty() => Advice::parse(&failure.action),
                 Some(_) => "fix the cause; `serve` retries the job".into(),
                 None => "see the log of `serve`, and check the storage; if the job makes no progress, restart `serve`".into(),
@@ -401,7 +412,13 @@ impl fmt::Display for Cause<'_> {
                 defect.cause
             ),
             Cause::Unproven(defect) => write!(f, "the latest state is unproven: {}", defect.cause),
-            Cause::VerificationFailed(run) => {
+            Cause::Settling(defect) => {
+                Cause::Unproven(defect).fmt(f)?;
+                defect.deadline.as_ref().map_or(Ok(()), |deadline| {
+                    write!(f, " (`serve` settles this by {})", deadline.to_second())
+                })
+            }
+            Cause::VerificationFailed(run) | Cause::EarlierVerificationFailed(run) => {
                 write!(f, "the last `verify {}` {}", run.kind.as_str(), run.line())
             }
             Cause::DamagedSnapshot(DamagedSnapshot { at, what }) => write!(
@@ -436,6 +453,9 @@ impl fmt::Display for Cause<'_> {
             }
             Cause::JobOverdue(job) => {
                 write!(f, "the job {} is overdue: {}", job.title(), job.problem())
+            }
+            Cause::JobRefused(job) => {
+                write!(f, "the job {} does not run: {}", job.title(), job.problem())
             }
             Cause::Conflict(what) => f.write_str(what),
             Cause::Pinned(pinned) => pinned.fmt(f),

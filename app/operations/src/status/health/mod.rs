@@ -9,6 +9,8 @@ use std::time::Duration;
 
 use pitr_archive::verdict::Grade;
 use pitr_foundation::cluster::task_state::{StateOnStore, TaskOnStore, TaskState};
+use pitr_timeline::last_runs::Outcome;
+use pitr_timeline::recovery_window::Defect;
 
 use crate::log::job_reports::SNAPSHOT_JOB;
 pub use cause::{Cause, Severity};
@@ -16,6 +18,10 @@ pub use facts::TaskFacts;
 
 /// The lag above which a task is not protected, unless the user sets another limit.
 pub const LAG_LIMIT: Duration = Duration::from_secs(600);
+
+/// The failure of the retention job while the user has not said where the full backups of BR are. Unlike others, it is a fault.
+pub const LOG_OF_BR: &str =
+    "BR began this log, and `--retention` could delete what its full backups need";
 
 /// Returns all findings about a task. Those that leave it unprotected come first, and a cause precedes its consequences.
 pub fn assess<'a>(task: &'a TaskFacts<'a>, lag_limit: Duration) -> Vec<Cause<'a>> {
@@ -29,6 +35,7 @@ pub fn assess<'a>(task: &'a TaskFacts<'a>, lag_limit: Duration) -> Vec<Cause<'a>
         assess_progress(task, lag_limit, &mut causes);
     }
     assess_archive(task, &mut causes);
+    causes.extend(task.hazards.iter().map(Cause::Unsafe));
     causes.sort_by_key(|cause| Reverse(cause.severity().min(Severity::Waiting)));
     causes
 }
@@ -39,7 +46,6 @@ fn assess_state<'a>(task: &'a TaskFacts<'a>, causes: &mut Vec<Cause<'a>>) {
         causes.push(Cause::Paused(task.pause));
     }
     causes.extend(task.errors.iter().map(Cause::Failed));
-    causes.extend(task.hazards.iter().map(Cause::Unsafe));
 }
 
 fn assess_writers<'a>(task: &'a TaskFacts<'a>, causes: &mut Vec<Cause<'a>>) {
@@ -117,6 +123,7 @@ fn assess_archive<'a>(task: &'a TaskFacts<'a>, causes: &mut Vec<Cause<'a>>) {
     causes.extend(match (task.has_flushed, window.defect()) {
         (None, _) => Some(Cause::Loading),
         (Some(false), _) => Some(Cause::FirstFlush),
+        (_, Some(defect)) if is_being_settled(task, defect) => Some(Cause::Settling(defect)),
         (_, Some(defect)) if defect.grade == Grade::Unproven => Some(Cause::Unproven(defect)),
         (_, Some(defect))
             if defect.grade == Grade::Inexact
@@ -135,7 +142,15 @@ fn assess_archive<'a>(task: &'a TaskFacts<'a>, causes: &mut Vec<Cause<'a>>) {
         (_, None) => window.latest().is_none().then_some(Cause::CheckpointLost),
     });
     causes.extend(archive.difference.as_deref().map(Cause::Difference));
-    causes.extend(archive.failed_verification().map(Cause::VerificationFailed));
+    let failed = archive.verifications.iter();
+    let failed = failed.filter(|run| run.outcome == Outcome::Failed);
+    causes.extend(failed.map(|run| {
+        if window.newest_snapshot() > Some(run.at.ts()) {
+            Cause::EarlierVerificationFailed(run)
+        } else {
+            Cause::VerificationFailed(run)
+        }
+    }));
     causes.extend(archive.damaged_snapshots.last().map(Cause::DamagedSnapshot));
     causes.extend((window.ended_losses() > 0).then_some(Cause::EarlierLoss));
     causes.extend(
@@ -149,6 +164,13 @@ fn assess_archive<'a>(task: &'a TaskFacts<'a>, causes: &mut Vec<Cause<'a>>) {
     causes.extend(task.pinned.map(Cause::Pinned));
     // Not reached if the archive cannot be read, which makes every job fail.
     assess_jobs(task, causes);
+}
+
+/// The end of the log serves as the clock. If that stands still, the lag is the fault.
+fn is_being_settled(task: &TaskFacts<'_>, defect: &Defect) -> bool {
+    let deadline = defect.deadline.as_ref();
+    task.snapshot_problem.is_none()
+        && deadline.is_some_and(|deadline| task.window.latest() <= Some(deadline.ts()))
 }
 
 fn assess_long_term<'a>(task: &'a TaskFacts<'a>, causes: &mut Vec<Cause<'a>>) {
@@ -169,7 +191,10 @@ fn assess_jobs<'a>(task: &'a TaskFacts<'a>, causes: &mut Vec<Cause<'a>>) {
         let has_own_cause = job.name == SNAPSHOT_JOB && task.snapshot_problem.is_some();
         // All jobs of a process that is gone have the same failure.
         let is_repeated = reported.is_some() && reported == job.current_failure();
-        if job.overdue && !has_own_cause && !is_repeated {
+        let failure = job.current_failure();
+        if failure.is_some_and(|failure| failure.what.starts_with(LOG_OF_BR)) {
+            causes.push(Cause::JobRefused(job));
+        } else if job.overdue && !has_own_cause && !is_repeated {
             reported = job.current_failure();
             causes.push(Cause::JobOverdue(job));
         }
