@@ -6,11 +6,12 @@ use pitr_foundation::storage::quoted;
 use pitr_storage::redact::redact_url;
 
 /// The `-u` of these commands is a target or a standby; that of all others is the protected cluster.
-const FOR_TARGET: [&str; 5] = [
+const FOR_TARGET: [&str; 6] = [
     "restore ",
     "standby ",
     "verify scan ",
     "volumes hide ",
+    "volumes own ",
     "volumes undelete ",
 ];
 /// The `-s` of these may be another storage than the archive at hand.

@@ -18,7 +18,7 @@ use pitr_operations::past::comparison::{self, Comparison, PairScan};
 use pitr_operations::past::scan::{Entry, Found};
 use pitr_operations::past::{Options, PastData};
 use pitr_timeline::recovery_window::ArchiveFacts;
-use pitr_timeline::{Begin, Choice, KeySelection, LogSource, Warning, assessment};
+use pitr_timeline::{Begin, Choice, KeySelection, LogSource, Purpose, Trust, Warning, assessment};
 use pitr_volume::keys::{Attributes, Kind, Part};
 use pitr_volume::path::VolumePath;
 use pitr_volume::ranges::{setting_key, volume_of};
@@ -223,6 +223,11 @@ impl Differences {
     /// What its user has to know, of either point in time.
     pub fn warnings(&self) -> &[Warning] {
         &self.warnings
+    }
+
+    /// The verdict on one time of the log. What has happened after that time does not count.
+    pub fn trust_at(&self, at: Ts) -> Trust {
+        self.data.plan().trust_at(at, Purpose::Keys)
     }
 
     /// The two moments.

@@ -9,6 +9,7 @@
 //! | [`bursts`] | bursts of destructive changes, and which of them is the accident |
 //! | [`folder_deletions`] | an estimate of when a deleted folder was last complete, from single records of the log, for `archive find` |
 //! | [`contents`] | checks the objects of files in the volume's bucket, and undeletes them |
+//! | [`restored`] | checks that the files of a restored or promoted volume have their contents |
 //! | [`recover`] | copies a folder of the past to a directory |
 //! | [`undo`] | takes back a burst in the live volume, through a mount |
 
@@ -18,5 +19,6 @@ pub mod diff;
 pub mod folder_deletions;
 pub mod model;
 pub mod recover;
+pub mod restored;
 pub mod search;
 pub mod undo;

@@ -1,5 +1,8 @@
 //! The JuiceFS volumes of a cluster or of an archive, and what is worth knowing of each before it is backed up or restored.
 
+pub mod logged;
+pub mod metadata_only;
+
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -7,7 +10,6 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use futures::stream::{StreamExt as _, iter};
 use parking_lot::Mutex;
 use pitr_cluster::tasks::Task;
 use pitr_failure::{Failure, advice, command};
@@ -27,10 +29,9 @@ use pitr_timeline::{CheckedState, Writing};
 use schemars::JsonSchema;
 use serde::Serialize;
 
+pub(crate) use self::logged::contents_in;
+pub use self::logged::{LoggedVolume, Role};
 use crate::log::job_reports::JobRecord;
-
-/// Buckets that are asked at a time.
-const BUCKETS_AT_A_TIME: usize = 16;
 
 /// A volume.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
@@ -43,6 +44,8 @@ pub struct Volume {
     pub uuid: Option<String>,
     /// Days for which contents stay that were deleted or overwritten.
     pub trash_days: Option<u64>,
+    /// Who is responsible for its contents; null for an archive, or if its settings cannot be read.
+    pub role: Option<Role>,
     /// For how long deleted contents can come back; null if its settings cannot be read.
     pub contents: Option<KeptContents>,
     /// Keys of its metadata; null unless they were counted.
@@ -64,7 +67,7 @@ pub async fn list(
     let (tasks, _) = cluster.tasks.list().await?;
     let logs = logs(cluster, &tasks, now).await?;
     let mut volumes = Vec::new();
-    for path in juicefs::volumes(cluster, &[RawRange::default()], now).await? {
+    for path in juicefs::all_volumes(cluster, now).await? {
         let size = match count {
             true => Some(measure(cluster, &path, now, &on_keys).await?),
             false => None,
@@ -72,8 +75,12 @@ pub async fn list(
         let window = reach_of(&path, &logs);
         let setting = juicefs::setting(cluster, &path, now).await;
         let contents = KeptContents::of_volume(cluster, &path, now, clouds).await;
+        let role = match &setting {
+            Some(setting) => Some(Role::of(cluster, &path, setting, now).await?),
+            None => None,
+        };
         let window_or_none = window.unwrap_or(Reach::Age(Duration::ZERO));
-        let mut volume = Volume::new(path, setting, contents, window_or_none, size);
+        let mut volume = Volume::new(path, setting, role, contents, window_or_none, size);
         if window.is_none() {
             let path = &volume.path;
             let warning = advice![
@@ -122,52 +129,6 @@ fn reach_of(path: &str, logs: &[LogReach]) -> Option<Reach> {
         .max_by_key(|reach| reach.days())
 }
 
-/// What a volume in a log keeps of deleted contents.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct LoggedVolume {
-    /// Its path in the metadata URL.
-    pub path: String,
-    /// For how long deleted contents can come back.
-    pub contents: KeptContents,
-    /// For how long they are needed.
-    pub reach: Reach,
-    /// Why they are retained too briefly for the archive.
-    pub warning: Option<String>,
-}
-
-/// Asks the buckets of the volumes in these logs.
-pub async fn contents_of_logged(
-    cluster: &Cluster,
-    tasks: &[Task],
-    now: Ts,
-    clouds: &CloudAccess,
-) -> Result<Vec<LoggedVolume>, Failure> {
-    contents_in(cluster, &logs(cluster, tasks, now).await?, now, clouds).await
-}
-
-/// [`contents_of_logged`] for logs that need not exist yet.
-pub(crate) async fn contents_in(
-    cluster: &Cluster,
-    logs: &[LogReach],
-    now: Ts,
-    clouds: &CloudAccess,
-) -> Result<Vec<LoggedVolume>, Failure> {
-    let ranges: Vec<_> = logs.iter().flat_map(|(ranges, _)| ranges.clone()).collect();
-    let volumes = juicefs::volumes(cluster, &ranges, now).await?.into_iter();
-    let logged = volumes.filter_map(|path| Some((reach_of(&path, logs)?, path)));
-    let asking = logged.map(|(window, path)| async move {
-        let contents = KeptContents::of_volume(cluster, &path, now, clouds).await?;
-        Some(LoggedVolume {
-            warning: contents.warning(window),
-            reach: window,
-            path,
-            contents,
-        })
-    });
-    let found: Vec<_> = iter(asking).buffered(BUCKETS_AT_A_TIME).collect().await;
-    Ok(found.into_iter().flatten().collect())
-}
-
 /// Returns the volumes whose metadata is in no log, as when each log has one volume and another volume was created since.
 pub async fn without_log(
     cluster: &Cluster,
@@ -193,6 +154,7 @@ impl Volume {
     fn new(
         path: String,
         setting: Option<Setting>,
+        role: Option<Role>,
         contents: Option<KeptContents>,
         window: Reach,
         size: Option<(u64, u64)>,
@@ -205,12 +167,15 @@ impl Volume {
                     .to_owned(),
             );
         }
-        warnings.extend(contents.as_ref().and_then(|kept| kept.warning(window)));
+        if role.is_none_or(|role| role == Role::Owner) {
+            warnings.extend(contents.as_ref().and_then(|kept| kept.warning(window)));
+        }
         Volume {
             path,
             name: setting.as_ref().map(|setting| setting.name.clone()),
             uuid: setting.as_ref().map(|setting| setting.uuid.clone()),
             trash_days: setting.as_ref().map(|setting| setting.trash_days),
+            role,
             contents,
             keys: size.map(|(keys, _)| keys),
             bytes: size.map(|(_, bytes)| bytes),
@@ -267,7 +232,7 @@ pub async fn of_archive(
         };
         let (setting, contents) = (Some(setting), Some(contents));
         // A volume that was destroyed by transactions has no key left.
-        (size.0 > 0).then(|| Volume::new(path, setting, contents, window, Some(size)))
+        (size.0 > 0).then(|| Volume::new(path, setting, None, contents, window, Some(size)))
     };
     Ok(state
         .volumes()

@@ -1,4 +1,5 @@
-//! Gives restored JuiceFS volumes names of their own for the files that they write next.
+//! Keeps restored JuiceFS volumes from harming the originals: they get names of their own for the files that they write next, and a
+//! [guard](pitr_foundation::juicefs::ownership) against deletions.
 //!
 //! A restored volume shares its bucket with the living one, and both would count on from the same number: what one writes
 //! would replace files of the other. So a restored volume counts on from a number that no volume reaches: the millisecond of
@@ -14,13 +15,27 @@ use pitr_failure::Failure;
 use pitr_format::digest::ScanDigest;
 use pitr_format::{EncodedKey, EncodedRange, Ts};
 use pitr_foundation::cluster::{Cluster, scan};
-use pitr_foundation::{juicefs, ranges};
+use pitr_foundation::juicefs::{self, ownership};
+use pitr_foundation::ranges;
 
 /// Log2 of the names for each millisecond between two restores.
 const NAMES_PER_MS_BITS: u32 = 20;
 
+/// Gives each volume new names and a guard. `restored_at`: when they were restored.
+pub async fn separate_from_originals(
+    cluster: &Cluster,
+    volumes: &BTreeSet<String>,
+    restored_at: Ts,
+) -> Result<(), Failure> {
+    set_next_chunk(cluster, volumes, restored_at).await?;
+    for volume in volumes {
+        ownership::guard(cluster, volume).await?;
+    }
+    Ok(())
+}
+
 /// Lets each volume name its next files as no other volume does. `restored_at`: when they were restored.
-pub async fn set_next_chunk(
+async fn set_next_chunk(
     cluster: &Cluster,
     volumes: &BTreeSet<String>,
     restored_at: Ts,
@@ -33,7 +48,8 @@ pub async fn set_next_chunk(
     Ok(())
 }
 
-/// The sum over the counters of these volumes that lie in the ranges, at a point in time.
+/// The sum over those keys in the ranges that [`separate_from_originals`] writes, at a point in time. `volumes`: those whose settings or
+/// counter lie in the ranges.
 pub(super) async fn digest(
     cluster: &Cluster,
     volumes: &BTreeSet<String>,
@@ -46,10 +62,21 @@ pub(super) async fn digest(
             .iter()
             .any(|range| range.contains(encoded.as_bytes()))
     };
-    let counters = volumes.iter().map(|volume| juicefs::next_chunk_key(volume));
-    let keys = counters
+    // The ranges may have a part of a volume that includes neither of these keys.
+    let bounds = ranges.iter().filter_map(EncodedRange::user_keys);
+    let bounds: Vec<_> = bounds.flat_map(|(start, end)| [start, end]).collect();
+    let mut paths: BTreeSet<_> = volumes.iter().map(String::as_str).collect();
+    paths.extend(bounds.iter().filter_map(|key| juicefs::volume_of(key)));
+
+    let mut keys = BTreeSet::new();
+    for path in paths {
+        keys.insert(juicefs::next_chunk_key(path));
+        keys.extend(ownership::guard_keys(path));
+    }
+    let keys = keys
+        .iter()
         .filter(|key| is_inside(key))
-        .map(|key| ranges::of_key(&key));
+        .map(|key| ranges::of_key(key));
     scan::digest(cluster, &keys.collect::<Vec<_>>(), at, |_| ()).await
 }
 

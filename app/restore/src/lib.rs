@@ -14,7 +14,7 @@
 //! │  ├─ SpreadLedger         workers/             hands partitions to the workers of the target, if it has any
 //! │  ├─ ClusterTarget        target.rs            spreads the regions; files to every peer of their region, then ingest
 //! │  └─ ProvenLedger         proven_ledger.rs     reads each partition back, and compares it with the archive
-//! ├─ set_next_chunk          juicefs_counters.rs  restored volumes must not overwrite files of living ones
+//! ├─ separate_from_originals juicefs_counters.rs  restored volumes must not overwrite or delete files of living ones
 //! └─ last_proof::keep                             leaves the result in the archive
 //! ```
 

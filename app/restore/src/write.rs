@@ -13,7 +13,7 @@ use pitr_failure::restore::{interrupted, stopped};
 use pitr_failure::{Code, Failure};
 use pitr_foundation::cluster::Cluster;
 use pitr_foundation::cluster::rate::{self, Limited};
-use pitr_foundation::juicefs;
+use pitr_foundation::{juicefs, ranges};
 use pitr_restore_worker::restore::{KnownFiles, MemoryLedger, Outcome};
 use pitr_restore_worker::sst::rocks::RocksSstFactory;
 use pitr_restore_worker::{Progress, Report, RestoreOptions};
@@ -162,17 +162,12 @@ pub async fn write(
     })
 }
 
-/// Looks for volumes in a target that was not read back completely. This may miss some.
+/// Looks for volumes in a target that was not read back completely.
 async fn search_volumes(cluster: &Cluster, plan: &RestorePlan) -> Result<Vec<String>, Failure> {
-    let now = cluster.now().await?;
-    let mut found = Vec::new();
-    for path in juicefs::volumes(cluster, &plan.target_keys(), now).await? {
-        // Keys of other applications may resemble those of a volume, and must not get a counter.
-        if juicefs::setting_value(cluster, &path, now).await?.is_some() {
-            found.push(path);
-        }
-    }
-    Ok(found)
+    let restored = plan.target_keys();
+    let found = juicefs::all_volumes(cluster, cluster.now().await?).await?;
+    let is_restored = |path: &String| ranges::overlap(&restored, &juicefs::range_of(path));
+    Ok(found.into_iter().filter(is_restored).collect())
 }
 
 /// What a process needs to work on a restore.

@@ -75,6 +75,30 @@ pub(crate) fn check_supported(table: &Table) -> Result<()> {
     Err(Error::Unsupported(feature))
 }
 
+/// Encodes a row of string columns in format 2, from the id and the value of each. The ids must be below 256, and the row below 64 KiB.
+pub fn encode_strings(mut columns: Vec<(i64, Option<Vec<u8>>)>) -> Result<Vec<u8>> {
+    let too_large = |_| Error::Unsupported("writing a large row".into());
+    columns.sort_by_key(|(id, value)| (value.is_none(), *id));
+    let values: Vec<_> = columns
+        .iter()
+        .filter_map(|(_, value)| value.as_deref())
+        .collect();
+    let mut row = vec![FORMAT_2, 0];
+    for count in [values.len(), columns.len() - values.len()] {
+        row.extend(u16::try_from(count).map_err(too_large)?.to_le_bytes());
+    }
+    for (id, _) in &columns {
+        row.push(u8::try_from(*id).map_err(too_large)?);
+    }
+    let mut end = 0;
+    for value in &values {
+        end += value.len();
+        row.extend(u16::try_from(end).map_err(too_large)?.to_le_bytes());
+    }
+    row.extend(values.concat());
+    Ok(row)
+}
+
 impl Decoder {
     /// Prepares for the rows of `table`. Refuses a type, version or feature that it does not know.
     pub fn new(table: &Table) -> Result<Self> {

@@ -10,11 +10,13 @@
 //! | [`changes`] | the transactions of a table, and the versions of a row |
 //! | [`undo`] | SQL that undoes changes |
 //! | [`zone`] | the time zone of both |
+//! | [`restored`] | turns off TTL jobs and GC in a restored cluster |
 
 pub mod catalog;
 pub mod changes;
 pub mod export;
 pub mod name;
+pub mod restored;
 pub mod table;
 pub mod undo;
 pub mod verdict;

@@ -7,11 +7,13 @@
 //! | [`slices`] | the objects that hold the contents of a file |
 //! | [`setting`] | the settings of a volume, and the URL of its bucket |
 //! | [`stand_in`] | a volume whose files are named by numbers, to read contents by their slices |
+//! | [`guard`] | the keys that keep a restored volume from deleting shared objects |
 //! | [`quota`] | the quotas of folders |
 //! | [`acl`] | access control lists |
 //! | [`path`] | paths, which are bytes, and their text form |
 
 pub mod acl;
+pub mod guard;
 pub mod keys;
 pub mod path;
 pub mod quota;

@@ -89,6 +89,11 @@ pub fn session_range(volume: &str) -> KeyRange {
     with_prefix(&key_of(volume, b"SE"))
 }
 
+/// The keys of the slices that compactions have replaced, and that JuiceFS retains for as long as its trash.
+pub fn delayed_slice_range(volume: &str) -> KeyRange {
+    with_prefix(&key_of(volume, b"L"))
+}
+
 /// When a session ends unless its client renews it, from its value: the time since 1970.
 pub fn session_end(value: &[u8]) -> Option<Duration> {
     let seconds = i64::from_be_bytes(value.try_into().ok()?);

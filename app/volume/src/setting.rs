@@ -71,6 +71,11 @@ impl Setting {
         !self.secret_key.is_empty() && !self.key_encrypted
     }
 
+    /// Whether it names a storage for contents, as every volume that `juicefs format` has created does.
+    pub fn has_bucket(&self) -> bool {
+        !self.storage.is_empty()
+    }
+
     /// Whether both name the same bucket.
     pub fn has_bucket_of(&self, other: &Setting) -> bool {
         (&self.storage, &self.bucket) == (&other.storage, &other.bucket)

@@ -92,6 +92,11 @@ pub fn referenced(value: &[u8]) -> Option<Vec<Slice>> {
     Some(slices.filter(|slice| slice.id != 0).collect())
 }
 
+/// The ids in a value of [`crate::ranges::delayed_slice_range`], which has the id and the length of each slice.
+pub fn delayed_ids(value: &[u8]) -> impl Iterator<Item = u64> {
+    value.chunks_exact(12).map(|mut slice| slice.get_u64())
+}
+
 /// What a reader needs of the chunk with this index: nothing that was overwritten, and nothing beyond the end of the file.
 /// `None` if the value is damaged.
 pub fn visible(value: &[u8], index: u32, file_length: u64) -> Option<Vec<Extent>> {

@@ -23,7 +23,7 @@ pub fn empty_volume(volume: &str, setting: Vec<u8>) -> Vec<Pair> {
         (setting_key(volume).to_vec(), setting),
         (
             keys::attributes_key(volume, ROOT_INODE),
-            attributes(FOLDER, 4096),
+            folder_attributes(),
         ),
     ]
 }
@@ -51,6 +51,11 @@ pub fn file(volume: &str, inode: u64, length: u64, chunks: &[Chunk]) -> Vec<Pair
         pairs.push((key, slices.clone()));
     }
     pairs
+}
+
+/// The attributes of a read-only folder in the root.
+pub(crate) fn folder_attributes() -> Vec<u8> {
+    attributes(FOLDER, 4096)
 }
 
 fn attributes(kind: u8, length: u64) -> Vec<u8> {

@@ -28,7 +28,7 @@ use super::{log_start, log_status, log_stop, logs, man, restore_point, speed_tes
 use super::{ratelimit, restore_status, verify_data, verify_scan, version, view, volumes};
 use super::{
     volumes_bursts, volumes_check, volumes_find, volumes_hide, volumes_history, volumes_ls,
-    volumes_recover, volumes_undelete, volumes_undo,
+    volumes_own, volumes_recover, volumes_undelete, volumes_undo,
 };
 use pitr_operations::snapshot::derived_snapshot::MadeSnapshot;
 use pitr_operations::snapshot::snapshot_export::ExportedSnapshot;
@@ -123,10 +123,19 @@ pub fn schemas() -> Vec<(&'static str, Schema)> {
         ("snapshot-list", schema::<super::snapshot_list::Report>()),
         ("speed-test", schema::<speed_test::Report>()),
         ("status", schema::<status::Printed>()),
-        ("tables-ddl", schema::<super::tables::ddl::Line>()),
+        (
+            "tables-ddl",
+            schema::<super::tables::Judged<super::tables::ddl::Line>>(),
+        ),
         ("tables-export", schema::<super::tables::export::Line>()),
-        ("tables-history", schema::<super::tables::history::Line>()),
-        ("tables-ls", schema::<super::tables::ls::Line>()),
+        (
+            "tables-history",
+            schema::<super::tables::Judged<super::tables::history::Line>>(),
+        ),
+        (
+            "tables-ls",
+            schema::<super::tables::Judged<super::tables::ls::Line>>(),
+        ),
         ("tables-undo", schema::<super::tables::undo::Line>()),
         ("verify-data", schema::<verify_data::Report<'static>>()),
         ("verify-live", schema::<Verified>()),
@@ -141,6 +150,7 @@ pub fn schemas() -> Vec<(&'static str, Schema)> {
         ("volumes-history", schema::<volumes_history::Line>()),
         ("volumes-history-bursts", schema::<volumes_bursts::Line>()),
         ("volumes-ls", schema::<volumes_ls::Line>()),
+        ("volumes-own", schema::<volumes_own::Report>()),
         ("volumes-recover", schema::<volumes_recover::Line>()),
         ("volumes-undelete", schema::<volumes_undelete::Report>()),
         ("volumes-undo", schema::<volumes_undo::Line>()),

@@ -19,6 +19,7 @@ use super::Outcome;
 use super::args::{OutputArgs, PdArgs, StorageArgs};
 use super::interrupt::Interrupt;
 use super::key_args::SnapshotKeyArgs;
+use super::restore_checks::finish_restore;
 use super::restore_display::{self, Lines};
 use super::restore_point::{WriteArgs, result_text, target_of, with_method};
 
@@ -71,10 +72,13 @@ pub async fn run(args: Args) -> Outcome {
             snapshot_access,
             ..args.write.options(args.temp_dir.as_ref())
         },
-        stop,
+        stop: stop.clone(),
     };
-    let restored = restore_display::run(job, Lines::None).await?;
-    if let Some(report) = restored.snapshot_report() {
+    let temp_dir = job.options.temp_dir.clone();
+    let mut restored = restore_display::run(job, Lines::None).await?;
+    finish_restore(&mut restored, &args.pd, temp_dir, false, &stop).await;
+    if let Some(mut report) = restored.snapshot_report() {
+        report.verified &= restored.is_verified;
         args.output
             .show(&report, || text(&report, args.output.verbose))?;
     }

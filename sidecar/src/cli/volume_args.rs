@@ -1,6 +1,6 @@
 //! Flags and output that `volumes ls`, `find` and `history` share.
 
-use pitr_failure::Failure;
+use pitr_failure::{Code, Failure};
 use pitr_foundation::juicefs::range_of;
 use pitr_foundation::time;
 use pitr_juicefs::bursts::Start;
@@ -8,13 +8,13 @@ use pitr_juicefs::diff::Differences;
 use pitr_juicefs::model::volumes;
 use pitr_juicefs::search::Archived;
 use pitr_operations::past::Access;
-use pitr_timeline::{KeySelection, LogSource, Warning};
+use pitr_timeline::{KeySelection, LogSource, Trust};
 
 use super::args::OutputArgs;
 use super::diff::{FileType, shell_word};
-use super::output;
 use super::past_args::PastArgs;
 use super::present_args::PresentArgs;
+use super::{Outcome, output};
 
 /// A volume in an archive.
 #[derive(Debug, clap::Args)]
@@ -97,11 +97,7 @@ impl Interval {
         let log = archived
             .open_since(from, &volume.past.options().with_access(access))
             .await?;
-        output::warn_of(
-            log.warnings()
-                .iter()
-                .filter(|warning| !matches!(warning, Warning::Rounded(_))),
-        );
+        output::warn_of(log.warnings());
         if log.data().plan().long_term().is_some() {
             output::say(
                 "warning: only the long-term state is searched; the changes that led to it are not known",
@@ -118,6 +114,38 @@ impl Interval {
         }
         let start = archived.start_of(&log, from);
         Ok((name, log, start))
+    }
+
+    /// Returns the outcome of a search in `log`, which also needs the latest changes.
+    pub fn judge(&self, volume: &ArchivedVolume, log: &Differences, searched: Outcome) -> Outcome {
+        let end = log.moments()[1];
+        let reached = self
+            .present
+            .require_reached(end, volume.past.accepts_doubts());
+        match judge(&log.trust_at(end), searched) {
+            Ok(exit) => reached.map(|()| exit),
+            Err(failure) => Err(absence(failure, reached)),
+        }
+    }
+}
+
+/// What was not found may be among the latest changes, if the archive has not `reached` those. Other failures stay.
+pub(super) fn absence(failure: Failure, reached: Result<(), Failure>) -> Failure {
+    match reached {
+        Err(behind) if failure.code == Code::KeyNotInLog => Failure {
+            what: format!("{}; {}", failure.what, behind.what),
+            ..behind
+        },
+        _ => failure,
+    }
+}
+
+/// Returns the outcome of a command that has printed what it has read, or has found nothing.
+pub(super) fn judge(trust: &Trust, read: Outcome) -> Outcome {
+    match read {
+        Ok(exit) => trust.require().map(|()| exit),
+        Err(absent) if absent.code == Code::KeyNotInLog => Err(trust.absence(absent)),
+        failed => failed,
     }
 }
 

@@ -7,10 +7,10 @@ use pitr_daemon::storage;
 use pitr_failure::{Exit, Failure};
 use pitr_foundation::StorageUrl;
 use pitr_foundation::storage_url::environment;
-use pitr_operations::volumes::{self, Volume};
+use pitr_operations::volumes::{self, Role, Volume};
 use pitr_restore_worker::Progress;
 use pitr_timeline::recovery_window::ArchiveFacts;
-use pitr_timeline::{Begin, LogSource, Policy};
+use pitr_timeline::{Begin, LogSource, Policy, Purpose, Trust};
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -19,13 +19,14 @@ use super::key_args::KeyArgs;
 use super::reading::reading;
 use super::{
     Outcome, interruptible, output, progress, volumes_check, volumes_find, volumes_hide,
-    volumes_history, volumes_ls, volumes_recover, volumes_undelete, volumes_undo,
+    volumes_history, volumes_ls, volumes_own, volumes_recover, volumes_undelete, volumes_undo,
 };
 
 const EXAMPLES: &str = "\
 Examples:
   tikv-pitr volumes -u PD:2379
   tikv-pitr volumes --count -u PD:2379
+  tikv-pitr volumes --metadata-only vol -u PD:2379
   tikv-pitr volumes -s s3://BUCKET/prod";
 
 /// Arguments of `volumes`.
@@ -51,9 +52,19 @@ pub struct Args {
     /// With `--storage`: continue even if a volume was destroyed and formatted again. The keys of both volumes are counted.
     #[arg(long, requires = "storage", hide_short_help = true)]
     accept_destroyed: bool,
+    /// With `--storage`: exit with 0 although the archive is unproven.
+    #[arg(long, requires = "storage", hide_short_help = true)]
+    accept_doubts: bool,
     /// Count the keys of each volume. This reads all of its metadata.
     #[arg(long)]
     count: bool,
+    /// Protect only the metadata of this volume: `status` no longer requires its trash or its bucket to cover the retention period. The choice
+    /// is stored in PD.
+    #[arg(long, value_name = "NAME", conflicts_with = "storage")]
+    metadata_only: Option<String>,
+    /// Take `--metadata-only` back.
+    #[arg(long, requires = "metadata_only", hide_short_help = true)]
+    revoke: bool,
     #[command(flatten)]
     keys: KeyArgs,
     #[command(flatten)]
@@ -79,6 +90,8 @@ enum Verb {
     Undelete(volumes_undelete::Args),
     /// Hide the objects that `undelete` restored.
     Hide(volumes_hide::Args),
+    /// Let a restored volume delete contents in its bucket, once it replaces the original.
+    Own(volumes_own::Args),
 }
 
 /// The volumes.
@@ -86,6 +99,9 @@ enum Verb {
 pub(super) struct Report {
     /// By path.
     volumes: Vec<Volume>,
+    /// Whether the archive is proven to be exact; absent for a cluster.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    verified: Option<bool>,
 }
 
 /// Runs the verb.
@@ -115,28 +131,39 @@ pub async fn run(args: Args) -> Outcome {
         // A restore may be a part of it, which ends in order at a signal.
         Some(Verb::Undelete(args)) => volumes_undelete::run(args).await,
         Some(Verb::Hide(args)) => interruptible(|| volumes_hide::run(args)).await,
+        Some(Verb::Own(args)) => interruptible(|| volumes_own::run(args)).await,
         None => interruptible(|| list(args)).await,
     }
 }
 
 async fn list(args: Args) -> Outcome {
-    let volumes = match &args.storage {
-        Some(url) => of_archive(url, &args).await?,
+    let (volumes, trust) = match &args.storage {
+        Some(url) => {
+            let (volumes, trust) = of_archive(url, &args).await?;
+            (volumes, Some(trust))
+        }
         None => {
             let cluster = args.pd.connect().await?;
+            if let Some(volume) = &args.metadata_only {
+                volumes::metadata_only::set(&cluster, volume, !args.revoke).await?;
+            }
             let bar = progress::counter("keys read");
             let volumes =
                 volumes::list(&cluster, args.count, &environment(), |keys| bar.inc(keys)).await?;
             bar.finish_and_clear();
-            volumes
+            (volumes, None)
         }
     };
-    let report = Report { volumes };
+    let report = Report {
+        volumes,
+        verified: trust.as_ref().map(Trust::is_exact),
+    };
     args.output.show(&report, || text(&report.volumes))?;
+    trust.as_ref().map_or(Ok(()), Trust::require)?;
     Ok(Exit::Ok)
 }
 
-async fn of_archive(url: &StorageUrl, args: &Args) -> Result<Vec<Volume>, Failure> {
+async fn of_archive(url: &StorageUrl, args: &Args) -> Result<(Vec<Volume>, Trust), Failure> {
     let archive = args.keys.attach_to(url)?;
     let timeline = storage::timeline(&archive, Env::default(), std::env::temp_dir()).await?;
     let facts = ArchiveFacts::read(&timeline).await?;
@@ -150,7 +177,8 @@ async fn of_archive(url: &StorageUrl, args: &Args) -> Result<Vec<Volume>, Failur
             begin: Begin::of(None, log_only),
             accept_gaps: args.accept_gaps,
             accept_destroyed: args.accept_destroyed,
-            snapshot_doubt: None,
+            accept_doubts: args.accept_doubts,
+            ..Policy::default()
         },
         ..LogSource::whole(timeline)
     };
@@ -158,7 +186,8 @@ async fn of_archive(url: &StorageUrl, args: &Args) -> Result<Vec<Volume>, Failur
     output::warn_of(&state.warnings());
     let progress = Arc::new(Progress::default());
     let reading = volumes::of_archive(&state, log_min, std::env::temp_dir(), progress.clone());
-    progress::restoring(reading, &progress).await
+    let volumes = progress::restoring(reading, &progress).await?;
+    Ok((volumes, state.trust(Purpose::Keys)))
 }
 
 fn text(volumes: &[Volume]) -> String {
@@ -175,6 +204,11 @@ fn text(volumes: &[Volume]) -> String {
         );
         if let (Some(keys), Some(bytes)) = (volume.keys, volume.bytes) {
             line.push_str(&format!("  {keys} keys, {bytes} bytes"));
+        }
+        match volume.role {
+            Some(Role::MetadataOnly) => line.push_str("  metadata only"),
+            Some(Role::Copy) => line.push_str("  restored copy"),
+            Some(Role::Owner) | None => {}
         }
         for warning in &volume.warnings {
             line.push_str(&format!("\n  warning: {warning}"));

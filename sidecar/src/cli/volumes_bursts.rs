@@ -119,7 +119,8 @@ pub(super) async fn run(
         limit,
         archived.output.json,
     ));
-    log.data().while_read(listing).await
+    let listed = log.data().while_read(listing).await;
+    interval.judge(archived, &log, listed)
 }
 
 async fn list(

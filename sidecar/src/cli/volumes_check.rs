@@ -6,6 +6,7 @@ use std::fmt;
 use pitr_failure::{Code, Exit, Failure};
 use pitr_foundation::plural::counted;
 use pitr_foundation::storage_url::environment;
+use pitr_foundation::time::Point;
 use pitr_foundation::{juicefs, time};
 use pitr_juicefs::contents::check::{BucketOptions, CheckedFile, Contents, State};
 use pitr_juicefs::diff::Differences;
@@ -18,11 +19,11 @@ use pitr_volume::path::VolumePath;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::args::{OutputArgs, or_name_at, point};
+use super::args::OutputArgs;
 use super::output::Lines;
 use super::past_args::PastArgs;
 use super::path_args::volume_path;
-use super::volume_args::say_notes;
+use super::volume_args::{judge, say_notes};
 use super::{Outcome, output};
 
 const EXAMPLES: &str = "\
@@ -86,7 +87,11 @@ impl BucketArgs {
 impl VolumeArgs {
     /// Opens the log from the point in time to its end, or only the long-term state of that time.
     pub async fn open(&self) -> Result<Differences, Failure> {
-        let at = or_name_at(point(&self.at), &self.at, &self.past.url()).await?;
+        let at = self
+            .past
+            .point(Some(&self.at))
+            .await?
+            .unwrap_or(Point::Latest);
         let mut source = self.past.source(None).await?;
         source.keys = KeySelection::of(vec![juicefs::range_of(&self.name)]);
         let mut alone = source.clone();
@@ -158,6 +163,8 @@ pub(super) struct Total {
     kept_days: Option<u32>,
     /// Files and their bytes, by the state of their contents.
     files: BTreeMap<ShownState, Amount>,
+    /// Whether the archive is proven to have the files of that time.
+    verified: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, JsonSchema)]
@@ -214,7 +221,12 @@ pub async fn run(args: Args) -> Outcome {
         let bucket = contents.bucket();
         Ok::<_, Failure>((bucket.uri(), bucket.retention().await?))
     };
-    let (bucket, retention) = log.data().while_read(checking).await?;
+    let checked = log.data().while_read(checking).await;
+    let trust = log.trust_at(log.moments()[0]);
+    let (bucket, retention) = match checked {
+        Ok(checked) => checked,
+        Err(failure) => return judge(&trust, Err(failure)),
+    };
     let missing = files.range(ShownState::Hidden..);
     let missing: Vec<_> = missing
         .map(|(state, amount)| format!("{} {}", amount.count, state.as_str()))
@@ -232,10 +244,11 @@ pub async fn run(args: Args) -> Outcome {
             _ => None,
         },
         files,
+        verified: trust.is_exact(),
     }))?;
     drop(out);
     if missing.is_empty() {
-        return Ok(Exit::Ok);
+        return judge(&trust, Ok(Exit::Ok));
     }
     let what = format!(
         "files whose contents at that point in time cannot be read: {}",

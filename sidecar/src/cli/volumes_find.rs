@@ -107,7 +107,9 @@ pub async fn run(args: Args) -> Outcome {
             .effect("nothing was found")
             .action("to match a part of a name in any case, use `'*PART*' -i`")
     };
-    printed.ok_or_else(none)?.map(|()| Exit::Ok)
+    let found = printed.unwrap_or_else(|| Err(none()));
+    args.interval
+        .judge(&args.volume, &log, found.map(|()| Exit::Ok))
 }
 
 impl fmt::Display for Line {

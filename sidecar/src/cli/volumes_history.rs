@@ -89,7 +89,8 @@ pub async fn run(args: Args) -> Outcome {
     let [start, end] = log.moments();
     let tree = Tree::new(log.data(), &volume, start);
     let mut speller = tree.speller(end);
-    log.data()
+    let listed = log
+        .data()
         .while_read(async {
             let History { versions, notes } = log.versions(&volume, path, limit + 1).await?;
             say_notes(&notes);
@@ -142,7 +143,8 @@ pub async fn run(args: Args) -> Outcome {
             }
             Ok(Exit::Ok)
         })
-        .await
+        .await;
+    args.interval.judge(&args.volume, &log, listed)
 }
 
 fn bursts_hint(folder: &VolumePath, volume: &str) -> Advice {

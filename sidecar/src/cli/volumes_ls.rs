@@ -13,7 +13,7 @@ use pitr_juicefs::model::spelling::Speller;
 use pitr_juicefs::model::tree::{Node, Tree};
 use pitr_operations::past::{Access, PastData};
 use pitr_restore_worker::restore::Versions;
-use pitr_timeline::{LogSource, When};
+use pitr_timeline::{LogSource, Purpose, When};
 use pitr_volume::keys::{Attributes, Kind};
 use pitr_volume::path::{self, VolumePath};
 use schemars::JsonSchema;
@@ -22,7 +22,7 @@ use serde::Serialize;
 use super::diff::{FileType, shell_word};
 use super::output::Lines;
 use super::path_args::volume_path_text;
-use super::volume_args::{ArchivedVolume, path_argument, say_notes};
+use super::volume_args::{ArchivedVolume, judge, path_argument, say_notes};
 use super::{Outcome, output};
 
 const EXAMPLES: &str = "\
@@ -85,9 +85,11 @@ pub async fn run(args: Args) -> Outcome {
     let data = PastData::open(source.clone(), Versions::Newest, options.clone()).await?;
     output::warn_of(&data.plan().warnings());
     let at = data.plan().restored;
-    let missing = match data.while_read(list(&args, &data, &volume, [at, at])).await {
+    let listed = data.while_read(list(&args, &data, &volume, [at, at])).await;
+    let trust = data.plan().trust(Purpose::Keys);
+    let missing = match listed {
         Err(failure) if failure.code == Code::KeyNotInLog && args.at.is_some() => failure,
-        listed => return listed,
+        listed => return judge(&trust, listed),
     };
     drop(data);
 
@@ -100,10 +102,11 @@ pub async fn run(args: Args) -> Outcome {
         ..source
     };
     let Ok(log) = Box::pin(Differences::open(to_end, &Point::Tso(at), options)).await else {
-        return Err(missing);
+        return Err(trust.absence(missing));
     };
     let listing = list(&args, log.data(), &volume, log.moments());
-    log.data().while_read(listing).await
+    let listed = log.data().while_read(listing).await;
+    judge(&log.trust_at(at), listed)
 }
 
 /// Lists the path at `at`. Its folders may have got their paths up to `until`.

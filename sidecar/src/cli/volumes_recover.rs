@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use indicatif::ProgressBar;
 use pitr_failure::{Code, Exit, Failure};
+use pitr_format::Ts;
 use pitr_foundation::plural::counted;
 use pitr_foundation::time;
 use pitr_juicefs::recover::{self, Event, Listed, Problem, Recovered, Request, Selection};
@@ -19,6 +20,7 @@ use super::output::Lines;
 use super::past_args::PastArgs;
 use super::path_args::unambiguous_path;
 use super::present_args::PresentArgs;
+use super::volume_args::absence;
 use super::volumes_bursts::explain_choice;
 use super::volumes_check::{BucketArgs, ShownState};
 use super::{Outcome, output, progress};
@@ -133,6 +135,8 @@ pub(super) struct Total {
     without_attributes: u64,
     /// Names that were not recovered.
     missing: u64,
+    /// Whether every name was recovered, from an archive that is proven to be exact.
+    verified: bool,
     /// Only a part of `path` was asked for.
     #[serde(skip)]
     is_selection: bool,
@@ -171,12 +175,16 @@ pub async fn run(args: Args) -> Outcome {
     };
     let recovered = recover::run(&request, &|event| display.show(event)).await;
     display.bar.borrow().finish_and_clear();
-    let recovered = recovered?;
-    display
-        .out
-        .borrow_mut()
-        .print(&Line::Total(total(&request, &recovered)))?;
-    recovered.judge().map(|()| Exit::Ok)
+    let reached = |end| {
+        args.present
+            .require_reached(end, args.past.accepts_doubts())
+    };
+    let recovered = recovered.map_err(|failure| absence(failure, reached(Ts::MAX)))?;
+    let mut total = total(&request, &recovered);
+    total.verified &= args.present.is_reached(recovered.log_end);
+    display.out.borrow_mut().print(&Line::Total(total))?;
+    recovered.judge()?;
+    reached(recovered.log_end).map(|()| Exit::Ok)
 }
 
 /// It has a thread of its own, so that a signal ends the command while a pipe is silent.
@@ -206,6 +214,8 @@ fn total(
         last_at,
         path,
         tally,
+        trust,
+        ..
     }: &Recovered,
 ) -> Total {
     let single = request.selection.single();
@@ -222,6 +232,7 @@ fn total(
         folders: tally.folders,
         without_attributes: tally.without_attributes,
         missing: tally.missing(),
+        verified: trust.is_exact() && tally.missing() == 0,
         is_selection: single.is_none(),
     }
 }

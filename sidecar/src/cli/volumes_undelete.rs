@@ -71,9 +71,13 @@ pub(super) struct Report {
 /// Runs the verb.
 pub async fn run(args: Args) -> Outcome {
     let (mut report, mut at) = (Report::default(), Ts::ZERO);
+    let mut trusted = Ok(());
     let showing = async {
         let log = args.volume.open().await?;
         at = log.moments()[0];
+        let trust = log.trust_at(at);
+        trust.require_before_use()?;
+        trusted = trust.require();
         log.data().while_read(show(&args, &log, &mut report)).await
     };
     interruptible(|| reading(args.volume.past.url(), showing)).await?;
@@ -88,7 +92,7 @@ pub async fn run(args: Args) -> Outcome {
         );
     }
     match report.lost.len() {
-        0 => Ok(Exit::Ok),
+        0 => trusted.map(|()| Exit::Ok),
         lost => {
             let what = format!("the contents of {} cannot be read", counted(lost, "file"));
             Err(Failure::new(Code::ContentsMissing, what).at(report.bucket))

@@ -8,7 +8,9 @@ use std::path::PathBuf;
 use indicatif::ProgressBar;
 use pitr_failure::{Exit, advice, command};
 use pitr_foundation::time;
+use pitr_juicefs::search::Archived;
 use pitr_juicefs::undo::{self, Action, Change, Event, Mode, Problem, Report, Request, Status};
+use pitr_timeline::Trust;
 use pitr_volume::path::VolumePath;
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -19,6 +21,7 @@ use super::output::Lines;
 use super::past_args::PastArgs;
 use super::path_args::unambiguous_path;
 use super::present_args::PresentArgs;
+use super::volume_args::absence;
 use super::volumes_check::{BucketArgs, ShownState};
 use super::{Outcome, output, progress};
 
@@ -36,7 +39,8 @@ changed after the burst, stay and are listed. After an interruption, run the sam
 One undo handles up to 1,000,000 names.
 
 Exit codes: 0 if everything is undone or kept, 20 if contents are missing, 30 if a change failed.
-A plan exits with 0.";
+A plan exits with 0. If the archive is not exact, a plan exits with 23, and `--yes` is refused with 23
+unless `--accept-doubts` is given.";
 
 /// Arguments of `volumes undo`.
 #[derive(Debug, clap::Args)]
@@ -158,6 +162,8 @@ pub(super) struct Total {
     added: u64,
     /// Names that were not undone for another reason.
     missing: u64,
+    /// False if the archive was read, and is not proven to be exact.
+    verified: bool,
 }
 
 /// Runs the verb.
@@ -173,6 +179,16 @@ pub async fn run(args: Args) -> Outcome {
     }
     // Later work is searched up to the end of the archive.
     source.when.point = None;
+    let end = Archived::read(&source).await?.end;
+    let reached = args
+        .present
+        .require_reached(end, args.past.accepts_doubts());
+    if args.yes {
+        // The accident may have gone on, and only its beginning would be undone.
+        reached
+            .clone()
+            .map_err(|failure| failure.effect("nothing was changed"))?;
+    }
     let request = Request {
         source,
         options: args.past.options(),
@@ -200,8 +216,11 @@ pub async fn run(args: Args) -> Outcome {
     };
     let report = undo::run(&request, &|event| display.show(event)).await;
     display.bar.borrow().finish_and_clear();
-    let (report, mut out) = (report?, display.out.into_inner());
-    out.print(&Line::Total(Box::new(total(&request, &report))))?;
+    let report = report.map_err(|failure| absence(failure, reached.clone()))?;
+    let mut out = display.out.into_inner();
+    let mut total = total(&request, &report);
+    total.verified &= args.present.is_reached(end);
+    out.print(&Line::Total(Box::new(total)))?;
     out.flush();
     let judged = report.judge(&request.path);
     if let (Err(failure), false) = (&judged, request.applies) {
@@ -212,7 +231,8 @@ pub async fn run(args: Args) -> Outcome {
     if request.applies {
         judged?;
     }
-    Ok(Exit::Ok)
+    report.trust.as_ref().map_or(Ok(()), Trust::require)?;
+    reached.map(|()| Exit::Ok)
 }
 
 /// Prints the next command. Its times make it select the same burst, whatever the archive gets meanwhile.
@@ -268,6 +288,7 @@ fn total(request: &Request, report: &Report) -> Total {
         kept: tally.kept,
         added: tally.added,
         missing: tally.lost + tally.failed,
+        verified: report.trust.as_ref().is_none_or(Trust::is_exact),
     }
 }
 

@@ -130,7 +130,8 @@ impl Archive {
         let words = shlex::split(line).unwrap();
         let url = self.storage.url();
         let mut args: Vec<_> = words.iter().map(String::as_str).collect();
-        args.extend(["--volume", VOLUME, "-s", url.as_str()]);
+        // The log has ended, so no search reaches the present.
+        args.extend(["--volume", VOLUME, "-s", url.as_str(), "--accept-doubts"]);
         tikv_pitr(&args)
     }
 

@@ -166,7 +166,7 @@ class Times(unittest.TestCase):
         self.volume.logged()
         self.volume.sidecar.stop()
         self.volume.place.tikv_pitr("snapshot", "create", "-u", self.volume.cluster.pd, "--task-name", "demo")
-        done = self.volume.run("volumes", "recover", "/a", "--to", self.copy)
+        done = self.volume.run("volumes", "recover", "/a", "--to", self.copy, ends=(23,))
         self.assertIn("before the newest snapshot", done.stderr)
         self.assertEqual(sorted(os.listdir(self.copy)), ["1", "2"])
 

@@ -100,9 +100,13 @@ class SqlData(WithTikv):
         target = TidbCluster(self.place, "by-us").start_storage()
         self.guide.run("tikv-pitr restore point", target=target.pd, TIME=ts)
         time = datetime.datetime.fromtimestamp((ts >> 18) / 1000, datetime.timezone.utc).strftime("%Y%m%d-%H:%M:%S")
-        (steps,) = re.findall(r"```sql\n(.*?)```", TEXT, re.S)
+        steps, turning_on = re.findall(r"```sql\n(.*?)```", TEXT, re.S)
         target.start_tidb().sql(steps.replace("YYYYMMDD-hh:mm:ss", time).replace("DB.TABLE", "shop_old.indexed"))
         self.assert_restored(target, expected)
+        switches = "SELECT @@global.tidb_ttl_job_enable + 0, @@global.tidb_gc_enable + 0"
+        self.assertEqual(target.sql(switches), [(0, 0)])
+        target.sql(turning_on)
+        self.assertEqual(target.sql(switches), [(1, 1)])
 
     def test_a_log_of_tikv_whose_flushes_were_requested(self) -> None:
         self.run_workload(False, "--set", "log-backup.max-flush-interval=auto")

@@ -257,11 +257,11 @@ CASES = [
         "PRIMARY KEY (k) CLUSTERED, UNIQUE KEY (v)); INSERT INTO t (a, n) VALUES (1, 1), (2, 2), (3, 3), (4, 4)",
         "UPDATE t SET n = 11 WHERE a = 1; UPDATE t SET n = 12, seen = seen WHERE a = 2; DELETE FROM t WHERE a = 3; UPDATE t SET a = 9 WHERE a = 4",
     ),
-    # The later children keep their values, although their parents are deleted or changed back.
+    # A child in the archive keeps its parent. One after its end keeps its value, although its parent is changed back.
     Case(
         "cascades", FAMILY, "DELETE FROM parent WHERE id = 1; UPDATE parent SET code = 20 WHERE id = 2; INSERT INTO parent VALUES (3, 3)",
-        "SET foreign_key_checks = 0; INSERT INTO child VALUES (3, 3), (4, 20); SET foreign_key_checks = 1",
-        later="INSERT INTO child VALUES (3, 3)", unarchived="INSERT INTO child VALUES (4, 20)",
+        "SET foreign_key_checks = 0; INSERT INTO parent VALUES (3, 3); INSERT INTO child VALUES (3, 3), (4, 20); SET foreign_key_checks = 1",
+        later="INSERT INTO child VALUES (3, 3)", unarchived="INSERT INTO child VALUES (4, 20)", conflicts=1,
     ),
     Case(
         "altered", UNIQUE, "UPDATE t SET n = 1; DELETE FROM t WHERE id = 4", "ALTER TABLE t ADD COLUMN added INT DEFAULT 7; RENAME TABLE t TO renamed",
@@ -345,7 +345,7 @@ class Undo(WithTikv):
         return commits
 
     def tables(self, *arguments: object) -> list[Any]:
-        return [json.loads(line) for line in self.place.tikv_pitr("tables", *arguments, *self.source, "--wait=0s", "--json").splitlines()]
+        return [json.loads(line) for line in self.place.tikv_pitr("tables", *arguments, *self.source, "--wait=0s", "--accept-doubts", "--json").splitlines()]
 
     def check(self, kind: str) -> None:
         program("tidb"), program("br")

@@ -43,7 +43,7 @@ class SortedVolume(WithTikv):
 
         largest = max(originals, key=lambda file: file.stat().st_size)
         largest.write_bytes(bytes(largest.stat().st_size))
-        history = self.place.tikv_pitr("volumes", "history", "/plan", "-s", url, "--json")
+        history = self.place.tikv_pitr("volumes", "history", "/plan", "-s", url, "--until", "latest", "--json")
         sizes = [json.loads(line)["bytes"] for line in history.splitlines()]
         # A busy machine may pause within a save.
         self.assertEqual([size for size in sizes if size], [13, 5])

@@ -62,7 +62,12 @@ impl KeptContents {
         clouds: &CloudAccess,
     ) -> Option<Self> {
         let setting = juicefs::setting(cluster, volume, now).await?;
-        let retention = timeout(LIMIT, bucket::retention(&setting, clouds))
+        Some(Self::of_setting(&setting, clouds).await)
+    }
+
+    /// Asks the bucket of a volume with these settings.
+    pub async fn of_setting(setting: &juicefs::Setting, clouds: &CloudAccess) -> Self {
+        let retention = timeout(LIMIT, bucket::retention(setting, clouds))
             .await
             .map_err(|_| "it does not respond".to_owned())
             .and_then(|answer| answer.map_err(|failure: Failure| failure.what));
@@ -77,23 +82,41 @@ impl KeptContents {
             ),
             Err(why) => (None, None, Some(why)),
         };
-        Some(KeptContents {
+        KeptContents {
             trash_days: setting.trash_days,
             keeps_deleted,
             kept_days,
             problem,
-        })
+        }
+    }
+
+    /// The earliest time whose contents still exist. The trash counts only since `configured_at`, the last change of the volume's
+    /// settings, because it may have been shorter before.
+    pub fn retained_from(&self, now: Ts, configured_at: Ts) -> Ts {
+        let Some(bucket_days) = self.bucket_days() else {
+            return Ts::ZERO;
+        };
+        let days_ago = |days: u64| {
+            let ms = days.saturating_mul(DAY * 1_000);
+            Ts::compose(now.physical_ms().saturating_sub(ms), 0)
+        };
+        let with_trash = days_ago(self.trash_days.saturating_add(bucket_days)).max(configured_at);
+        with_trash.min(days_ago(bucket_days))
+    }
+
+    /// The days for which the bucket is known to retain deleted objects; `None` if there is no limit.
+    fn bucket_days(&self) -> Option<u64> {
+        if self.keeps_deleted == Some(true) {
+            self.kept_days.map(u64::from)
+        } else {
+            Some(0)
+        }
     }
 
     /// A sentence if the archive goes further back than the contents do.
     pub fn warning(&self, reach: Reach) -> Option<String> {
         let window = reach.days();
-        let kept = match (self.keeps_deleted, self.kept_days) {
-            (Some(true), None) => return None,
-            (Some(true), Some(days)) => days.into(),
-            _ => 0,
-        };
-        let days = self.trash_days.saturating_add(kept);
+        let days = self.trash_days.saturating_add(self.bucket_days()?);
         if days > 0 && days >= window {
             return None;
         }
@@ -142,6 +165,24 @@ impl fmt::Display for KeptContents {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_longer_trash_does_not_bring_back_what_was_deleted_before() {
+        let day = |day: u64| Ts::compose(day * DAY * 1_000, 0);
+        let retained_from = |kept_days: Option<u32>, configured| {
+            let kept = KeptContents {
+                trash_days: 7,
+                keeps_deleted: Some(kept_days.is_some()),
+                kept_days,
+                problem: None,
+            };
+            kept.retained_from(day(100), day(configured))
+        };
+        assert_eq!(retained_from(None, 10), day(93));
+        assert_eq!(retained_from(None, 98), day(98));
+        assert_eq!(retained_from(Some(30), 10), day(63));
+        assert_eq!(retained_from(Some(30), 98), day(70));
+    }
 
     #[test]
     fn contents_have_to_stay_for_as_long_as_the_archive_goes_back() {

@@ -10,6 +10,7 @@
 
 pub mod bucket;
 pub mod kept;
+pub mod ownership;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -17,7 +18,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use pitr_cluster::kv::KvClient;
-use pitr_failure::{Code, Failure};
+use pitr_failure::{Advice, Code, Failure, advice, command};
 use pitr_format::{EncodedKey, EncodedRange, Ts};
 use pitr_storage::cloud::CloudAccess;
 use pitr_volume::ranges::SETTING;
@@ -31,23 +32,22 @@ use tokio::time::timeout;
 use crate::cluster::Cluster;
 use crate::juicefs::kept::KeptContents;
 use crate::ranges::{self, RawRange};
+use crate::storage::quoted;
 use crate::time;
 
-/// Ranges of a task that are looked into.
+/// Pages of other applications' keys that a quick search reads in full, before it begins to skip.
+const QUICK_SEARCH_PAGES: usize = 64;
+/// Ranges of a task in which a quick search also looks at the bounds of regions.
 const RANGES: usize = 16;
-/// First keys of each of them.
-const KEYS: u32 = 16;
-/// Volumes that are looked for at the begin of each of them.
-const VOLUMES: usize = 16;
-/// And regions of each whose bounds are looked at.
+/// Regions of each of them.
 const REGIONS: usize = 256;
-/// Keys that the search for all volumes asks for at a time.
+/// Keys that a search for volumes asks for at a time.
 const SEARCH_PAGE: u32 = 1024;
 /// The history that GC leaves must be this many flush intervals at least.
 const INTERVALS: u32 = 4;
 /// Days of trash that are recommended to whoever has fewer.
 const LONG_TRASH_DAYS: u64 = 7;
-/// How long the first keys are looked for: very many empty regions may lie before them.
+/// How long a quick search reads keys: very many empty regions may lie before them.
 const SEARCH_LIMIT: Duration = Duration::from_secs(5);
 /// How long the settings of a volume are waited for: a lock may lie on them.
 const SETTING_LIMIT: Duration = Duration::from_secs(2);
@@ -180,13 +180,13 @@ fn note_of_gc(volumes: &[(String, Option<KeptContents>)], urls: &MetadataUrls) -
     )
 }
 
-/// What whoever restored volumes must know before one is opened; nothing if there are none. `keep_counters`: they name
-/// their next files as the living ones do.
+/// What whoever restored volumes must know before one is opened; nothing if there are none. `keep_counters`: they are exactly as the
+/// originals were, so they name their next files as those do, and have no guard.
 pub fn warning_of_restored(
     volumes: &BTreeSet<String>,
     urls: &MetadataUrls,
     keep_counters: bool,
-) -> Option<String> {
+) -> Option<Advice> {
     if volumes.is_empty() {
         return None;
     }
@@ -195,29 +195,49 @@ pub fn warning_of_restored(
         volumes.iter().map(line).collect()
     };
     let names: Vec<_> = volumes.iter().map(|volume| format!("{volume:?}")).collect();
-    Some(format!(
-        "the target now contains a JuiceFS volume ({}) that shares its bucket with the live volume. {}Data that is \
-         deleted, overwritten or collected (`juicefs gc --delete`) in one is also lost in the other. Until the live \
-         volume is permanently shut down, mount this one only as follows:{}\n\
-         To replace the original volume and write to this one:\n\
-         1. unmount the original permanently on all machines, and stop its gateways\n\
-         2. check that the bucket has the contents of all files:{}\n\
-         3. {EMPTY_CACHES}:{}",
-        names.join(", "),
-        match keep_counters {
-            true => "If mounted for writing, it overwrites files of the live volume. ",
-            false => "",
-        },
-        commands(&|volume| format!(
+    let names = names.join(", ");
+    let read_only = commands(&|volume| {
+        format!(
             "mount --read-only --no-bgjob {} /mnt/restored",
             urls.of(volume)
-        )),
-        commands(&|volume| format!("fsck {}", urls.of(volume))),
-        commands(&|volume| {
-            let url = urls.with(volume, &[("gc-interval", "24h".to_owned())]);
-            format!("mount --cache-dir EMPTY_DIR {url} MOUNT_POINT")
-        }),
-    ))
+        )
+    });
+    let writable = commands(&|volume| {
+        let url = urls.with(volume, &[("gc-interval", "24h".to_owned())]);
+        format!("mount --cache-dir EMPTY_DIR {url} MOUNT_POINT")
+    });
+
+    let mut ownership = Advice::default();
+    let sharing = if keep_counters {
+        "If mounted for writing, it overwrites files of the live volume, and deletes their contents"
+    } else {
+        ownership = ownership.then(", then let this one delete contents:");
+        for volume in volumes.iter().map(|volume| quoted(volume)) {
+            let own = command!["volumes own", Cluster, "--volume {volume}"];
+            ownership = advice![ownership, "\n  ", own];
+        }
+        "It deletes nothing there, but the live volume does"
+    };
+    Some(advice![
+        "the target now contains a JuiceFS volume ({names}) that shares its bucket with the live volume. {sharing}. ",
+        "To copy files from it:{read_only}\n",
+        "To replace the original volume:\n",
+        "1. unmount the original permanently on all machines, and stop its gateways",
+        ownership,
+        "\n2. {EMPTY_CACHES}:{writable}"
+    ])
+}
+
+/// The failure of a command that was given a path without a volume.
+pub fn no_such_volume(volume: &str) -> Failure {
+    let what = format!("the cluster has no JuiceFS volume {volume:?}");
+    Failure::new(Code::UnknownBucket, what)
+        .effect("nothing was changed")
+        .action(advice![
+            "specify one of the paths that ",
+            command!["volumes", Cluster],
+            " lists"
+        ])
 }
 
 /// Refuses to tail a volume whose history may be gone before it is flushed.
@@ -253,8 +273,8 @@ fn often_enough(interval: Duration, history: Duration) -> bool {
     interval.saturating_mul(INTERVALS) <= history
 }
 
-/// The paths of the volumes that are probably in the ranges. Where there are many, or many other keys before
-/// them, not all are found.
+/// The paths of the volumes in the ranges, from a search of bounded cost. It can miss a volume only if tens of thousands of other keys precede
+/// it, and over a thousand of them begin as its path does.
 pub async fn volumes(
     cluster: &Cluster,
     ranges: &[RawRange],
@@ -262,16 +282,8 @@ pub async fn volumes(
 ) -> Result<BTreeSet<String>, Failure> {
     let client = cluster.kv();
     let mut found = BTreeSet::new();
-    let ranges = &ranges[..ranges.len().min(RANGES)];
-    let search = async {
-        for range in ranges {
-            search_range(&client, range, now, Depth::FirstKeys, &mut found).await?;
-        }
-        Ok::<(), Failure>(())
-    };
-    // What was found until then counts.
-    timeout(SEARCH_LIMIT, search).await.unwrap_or(Ok(()))?;
-    for encoded in EncodedRange::of_user_keys(ranges) {
+    let mut bounds = BTreeSet::new();
+    for encoded in EncodedRange::of_user_keys(&ranges[..ranges.len().min(RANGES)]) {
         let regions = cluster
             .pd
             .scan_regions(&encoded.start, &encoded.end, REGIONS);
@@ -281,48 +293,80 @@ pub async fn volumes(
             if encoded.contains(&bound)
                 && let Some(volume) = key.ok().as_deref().and_then(volume_of)
             {
-                found.insert(volume.to_owned());
+                bounds.insert(volume.to_owned());
             }
         }
     }
+    let search = async {
+        for volume in &bounds {
+            add_if_formatted(&client, volume, now, &mut found).await?;
+        }
+        for range in ranges {
+            search_range(&client, range, now, QUICK_SEARCH_PAGES, &mut found).await?;
+        }
+        Ok::<(), Failure>(())
+    };
+    // What was found until then counts.
+    timeout(SEARCH_LIMIT, search).await.unwrap_or(Ok(()))?;
     Ok(found)
 }
 
-/// How much of a range is searched for volumes.
-#[derive(Clone, Copy)]
-enum Depth {
-    /// The first keys, and those behind each volume that is found.
-    FirstKeys,
-    /// Every key that can be of another volume.
-    AllKeys,
-}
-
+/// Once `full_pages` pages had no volume, the search skips the common prefix of consecutive pages of other keys. That prefix shrinks with
+/// each page, so any number of such keys takes only a few more requests.
 async fn search_range(
     client: &KvClient,
     (start, end): &RawRange,
     now: Ts,
-    depth: Depth,
+    full_pages: usize,
     found: &mut BTreeSet<String>,
 ) -> Result<(), Failure> {
-    let (requests, page) = match depth {
-        Depth::FirstKeys => (VOLUMES, KEYS),
-        Depth::AllKeys => (usize::MAX, SEARCH_PAGE),
-    };
     let mut start = start.clone();
-    for _ in 0..requests {
-        let keys = client.first_keys(start, end.clone(), now, page).await?;
-        let volume = keys.iter().find_map(|key| Some((key, volume_of(key)?)));
-        start = match (volume, keys.last(), depth) {
-            (Some((key, volume)), ..) => {
-                found.insert(volume.to_owned());
-                behind_volume(key, volume)
+    let mut other_pages = 0;
+    let mut skipping_from: Option<Bytes> = None;
+    loop {
+        let keys = client
+            .first_keys(start, end.clone(), now, SEARCH_PAGE)
+            .await?;
+        let (Some(first), Some(last)) = (keys.first(), keys.last()) else {
+            return Ok(());
+        };
+        let mut paths: Vec<_> = keys.iter().filter_map(|key| volume_of(key)).collect();
+        paths.dedup();
+        for path in paths {
+            add_if_formatted(client, path, now, found).await?;
+        }
+
+        start = match volume_of(last) {
+            Some(path) => behind_volume(last, path),
+            None if other_pages < full_pages => {
+                other_pages += 1;
+                next_possible_volume_key(last)
             }
-            (None, Some(last), Depth::AllKeys) => next_possible_volume_key(last),
-            (None, ..) => break,
+            None => {
+                let from = skipping_from
+                    .filter(|from| from.first() == first.first())
+                    .unwrap_or_else(|| first.clone());
+                let next = behind_common_prefix(&from, last);
+                skipping_from = Some(from);
+                next
+            }
         };
         if start.is_empty() || (!end.is_empty() && start >= *end) {
-            break;
+            return Ok(());
         }
+    }
+}
+
+/// Keys of other applications may resemble those of a volume, but have no settings.
+async fn add_if_formatted(
+    client: &KvClient,
+    path: &str,
+    now: Ts,
+    found: &mut BTreeSet<String>,
+) -> Result<(), Failure> {
+    let (key, end) = ranges::of_key(&setting_key(path));
+    if !found.contains(path) && !client.first_keys(key, end, now, 1).await?.is_empty() {
+        found.insert(path.to_owned());
     }
     Ok(())
 }
@@ -330,10 +374,26 @@ async fn search_range(
 /// The paths of all volumes of the cluster, for callers that must not miss one. Keys of other applications are read too, unless
 /// their beginning rules out a volume, as that of TiDB's tables does.
 pub async fn all_volumes(cluster: &Cluster, now: Ts) -> Result<BTreeSet<String>, Failure> {
-    let client = cluster.kv();
-    let (all, mut found) = (RawRange::default(), BTreeSet::new());
-    search_range(&client, &all, now, Depth::AllKeys, &mut found).await?;
+    let mut found = BTreeSet::new();
+    search_range(
+        &cluster.kv(),
+        &RawRange::default(),
+        now,
+        usize::MAX,
+        &mut found,
+    )
+    .await?;
     Ok(found)
+}
+
+/// Skips the keys that begin as both of these do, except for a volume whose path is that prefix.
+fn behind_common_prefix(first: &[u8], last: &[u8]) -> Bytes {
+    let next = next_possible_volume_key(last);
+    let common = first.iter().zip(last).take_while(|(a, b)| a == b).count();
+    if common == 0 || next.is_empty() {
+        return next;
+    }
+    next.max([&last[..common], &[SEPARATOR]].concat().into())
 }
 
 /// The first key behind this one, which is of no volume, that may be of one; empty if there is none.
@@ -367,15 +427,19 @@ pub async fn setting_value(
     volume: &str,
     now: Ts,
 ) -> Result<Option<Bytes>, Failure> {
-    let (key, end) = ranges::of_key(&setting_key(volume));
     let client = cluster.kv();
-    let mut scan = client.scan(key, end, now);
-    let Ok(page) = timeout(SETTING_LIMIT, scan.next_page()).await else {
+    let Ok(value) = timeout(SETTING_LIMIT, get(&client, &setting_key(volume), now)).await else {
         let what = format!("the settings of the JuiceFS volume {volume:?} cannot be read now");
         return Err(Failure::new(Code::ClusterUnreachable, what));
     };
-    let first = page?.unwrap_or_default().into_iter().next();
-    Ok(first.map(|(_, value)| value))
+    value
+}
+
+/// Reads one key of a volume.
+pub async fn get(client: &KvClient, key: &[u8], now: Ts) -> Result<Option<Bytes>, Failure> {
+    let (start, end) = ranges::of_key(key);
+    let page = client.scan(start, end, now).next_page().await?;
+    Ok(page.into_iter().flatten().next().map(|(_, value)| value))
 }
 
 #[cfg(test)]
@@ -402,6 +466,15 @@ mod tests {
                 |other: &&&Vec<u8>| **other > key && (next.is_empty() || next > ***other);
             assert_eq!(of_volumes.iter().find(is_skipped), None, "{key:?}");
         }
+    }
+
+    #[test]
+    fn a_quick_search_skips_only_the_common_prefix_of_other_keys() {
+        let behind = behind_common_prefix;
+        assert_eq!(behind(b"user/0001", b"user/0999"), &b"user/0\xFD"[..]);
+        assert_eq!(behind(b"user/0001", b"user/7000"), &b"user/\xFD"[..]);
+        assert_eq!(behind(b"a1", b"b1"), &b"b1\0"[..]);
+        assert_eq!(behind(b"t\x80\0a", b"t\x80\0b"), &b"t\x81"[..]);
     }
 
     #[test]

@@ -23,7 +23,7 @@ use crate::model::objects::NeededExtent;
 use crate::model::tree::{Node, Tree};
 
 /// Folders of the bucket that are listed at a time.
-const LISTED_AT_ONCE: usize = 8;
+pub(crate) const LISTED_AT_ONCE: usize = 8;
 /// A batch has one file or block for so many bytes of the memory limit. Each takes about a third of that. The larger a
 /// batch is, the more of its inodes share a block of the temporary database.
 const MEMORY_PER_FILE: u64 = 2 << 10;
@@ -189,50 +189,68 @@ impl<'a> Contents<'a> {
             listed_objects: 0,
         }
     }
+}
 
-    async fn list(&self, folder: &str) -> Result<Listing, Failure> {
-        let judge = |object: Object| {
-            let block = Block::parse(&object.name)?;
-            let version = match object.visibility {
-                Visibility::Hidden { version } => Some(version.into_boxed_str()),
-                Visibility::Shown => None,
-            };
-            let state = if object
-                .size
-                .is_some_and(|size| size < self.bucket.setting.least_size(block))
-            {
-                State::Lost
-            } else if object.is_archived {
-                State::Archived
-            } else if version.is_some() {
-                State::Hidden
-            } else {
-                State::Intact
-            };
-            let written = object
-                .written
-                .filter(|_| self.checks_times)
-                .and_then(|written| written.checked_sub(CLOCK_SKEW))
-                .and_then(|written| written.duration_since(SystemTime::UNIX_EPOCH).ok());
-            let written_ms = written.map_or(0, |written| written.as_millis() as u64);
-            Some((block, state, version, written_ms))
+/// Lists a folder of a bucket. `checks_times`: objects that were written after a point in time are not trusted for it.
+pub(crate) async fn list_blocks(
+    bucket: &Bucket,
+    folder: &str,
+    checks_times: bool,
+) -> Result<Listing, Failure> {
+    let judge = |object: Object| {
+        let block = Block::parse(&object.name)?;
+        let version = match object.visibility {
+            Visibility::Hidden { version } => Some(version.into_boxed_str()),
+            Visibility::Shown => None,
         };
-        let mut listing: Vec<_> = self
-            .bucket
-            .list(folder)
-            .await?
-            .into_iter()
-            .filter_map(judge)
-            .collect();
-        listing.sort_unstable();
-        listing.shrink_to_fit();
-        Ok(listing)
-    }
+        let state = if object
+            .size
+            .is_some_and(|size| size < bucket.setting.least_size(block))
+        {
+            State::Lost
+        } else if object.is_archived {
+            State::Archived
+        } else if version.is_some() {
+            State::Hidden
+        } else {
+            State::Intact
+        };
+        let written = object
+            .written
+            .filter(|_| checks_times)
+            .and_then(|written| written.checked_sub(CLOCK_SKEW))
+            .and_then(|written| written.duration_since(SystemTime::UNIX_EPOCH).ok());
+        let written_ms = written.map_or(0, |written| written.as_millis() as u64);
+        Some((block, state, version, written_ms))
+    };
+    let mut listing: Vec<_> = bucket
+        .list(folder)
+        .await?
+        .into_iter()
+        .filter_map(judge)
+        .collect();
+    listing.sort_unstable();
+    listing.shrink_to_fit();
+    Ok(listing)
+}
+
+/// Returns the state of a block for a point in time, and its version if it is hidden.
+pub(crate) fn find_block(listing: &Listing, block: Block, at: Ts) -> (State, Option<&str>) {
+    let Ok(position) = listing.binary_search_by_key(&block, |(block, ..)| *block) else {
+        return (State::Lost, None);
+    };
+    let (_, state, version, written_ms) = &listing[position];
+    let least = if *written_ms > at.physical_ms() {
+        State::Replaced
+    } else {
+        State::Intact
+    };
+    (least.max(*state), version.as_deref())
 }
 
 /// The objects of one folder of the bucket, sorted, with the version of each hidden one, and the Unix time in milliseconds before which
 /// each did not exist.
-type Listing = Vec<(Block, State, Option<Box<str>>, u64)>;
+pub(crate) type Listing = Vec<(Block, State, Option<Box<str>>, u64)>;
 /// The state of each inode, and its hidden objects.
 type Findings = HashMap<u64, (State, Vec<HiddenObject>)>;
 
@@ -349,7 +367,9 @@ impl ContentCheck<'_> {
         let listed = stream::iter(folders).map(|(cached, folder, needed)| async move {
             let listing = match cached {
                 Some(listing) => listing,
-                None => Rc::new(contents.list(&folder).await?),
+                None => {
+                    Rc::new(list_blocks(&contents.bucket, &folder, contents.checks_times).await?)
+                }
             };
             Ok::<_, Failure>((folder, needed, listing))
         });
@@ -360,19 +380,7 @@ impl ContentCheck<'_> {
         while let Some((folder, needed, listing)) = listed.try_next().await? {
             for needed in needed {
                 for block in layout.blocks(needed.extent) {
-                    let found = listing
-                        .binary_search_by_key(&block, |(block, ..)| *block)
-                        .ok()
-                        .map(|position| &listing[position]);
-                    let (state, version) =
-                        found.map_or((State::Lost, None), |(_, state, version, written_ms)| {
-                            let least = if *written_ms > at.physical_ms() {
-                                State::Replaced
-                            } else {
-                                State::Intact
-                            };
-                            (least.max(*state), version.as_deref())
-                        });
+                    let (state, version) = find_block(&listing, block, at);
                     if state != State::Intact {
                         let (worst, hidden) =
                             findings.entry(needed.inode).or_insert((state, Vec::new()));

@@ -45,7 +45,7 @@ pub(crate) fn with_encoding_hint(what: String, path: &VolumePath) -> String {
     )
 }
 
-fn damaged(what: &str, inode: u64) -> Failure {
+pub(crate) fn damaged(what: &str, inode: u64) -> Failure {
     let what = format!("the metadata of the volume is damaged: {what} of inode {inode}");
     Failure::new(Code::ArchiveDamaged, what)
         .action("choose another point in time; `juicefs fsck` checks the live volume")

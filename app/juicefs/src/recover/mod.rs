@@ -38,7 +38,7 @@ use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
 use pitr_foundation::time::Point;
 use pitr_operations::past::Options;
-use pitr_timeline::{LogSource, Warning};
+use pitr_timeline::{LogSource, Trust};
 use pitr_volume::keys::Kind;
 use pitr_volume::path::VolumePath;
 
@@ -168,10 +168,14 @@ pub struct Recovered {
     pub path: PathBuf,
     /// What became of the names.
     pub tally: Tally,
+    /// The verdict on the archive at `last_at`.
+    pub trust: Trust,
+    /// The end of the log that was read.
+    pub log_end: Ts,
 }
 
 impl Recovered {
-    /// Fails unless the destination has every name.
+    /// Fails unless the destination has every name, exactly as it was.
     pub fn judge(&self) -> Result<(), Failure> {
         let Tally {
             lost,
@@ -182,7 +186,7 @@ impl Recovered {
             ..
         } = self.tally;
         let code = match (failed + not_found + superseded, lost, conflicts) {
-            (0, 0, 0) => return Ok(()),
+            (0, 0, 0) => return self.trust.require(),
             (0, 0, _) => Code::FilesInTheWay,
             (0, ..) => Code::ContentsMissing,
             _ => Code::RecoveredInPart,
@@ -219,15 +223,16 @@ pub async fn run(request: &Request, events: &dyn Fn(Event<'_>)) -> Result<Recove
     let begun = begun_recovery(request)?;
     let opened = opening::open(request, begun.as_ref(), events).await?;
     let log = &opened.log;
-    for warning in log
-        .warnings()
-        .iter()
-        .filter(|warning| request.at.is_some() || !matches!(warning, Warning::Rounded(_)))
-    {
+    for warning in log.warnings() {
         events(Event::Warning(&warning.to_string()));
     }
     let recovering = recover(request, &opened, events);
-    let recovered = log.data().while_read(recovering).await?;
+    let recovered = match log.data().while_read(recovering).await {
+        Err(absent) if absent.code == Code::KeyNotInLog => {
+            return Err(log.trust_at(opened.at).absence(absent));
+        }
+        recovered => recovered?,
+    };
     let tally = &recovered.tally;
     if tally.copied + tally.unchanged + tally.missing() == 0 && request.at.is_some() {
         events(Event::Warning(
@@ -294,6 +299,8 @@ async fn recover(
         last_at: last,
         path: location.top,
         tally,
+        trust: log.trust_at(last),
+        log_end: log.moments()[1],
     })
 }
 

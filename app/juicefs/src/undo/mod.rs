@@ -48,7 +48,7 @@ use pitr_format::Ts;
 use pitr_foundation::storage::quoted;
 use pitr_foundation::time::Point;
 use pitr_operations::past::Options;
-use pitr_timeline::LogSource;
+use pitr_timeline::{LogSource, Trust};
 use pitr_volume::path::VolumePath;
 
 pub use self::plan::{Action, Change, Problem};
@@ -193,6 +193,8 @@ pub struct Report {
     pub status: Status,
     /// What became of the names.
     pub tally: Tally,
+    /// The verdict on the archive at the end of the burst; `None` if only the journal was read.
+    pub trust: Option<Trust>,
 }
 
 impl Report {

@@ -304,11 +304,7 @@ impl Search<'_> {
                 open(last).await?
             }
         };
-        for warning in log.warnings() {
-            if !matches!(warning, Warning::Rounded(_)) {
-                warnings.push(warning.to_string());
-            }
-        }
+        warnings.extend(log.warnings().iter().map(Warning::to_string));
         Ok((log, warnings))
     }
 

@@ -20,26 +20,24 @@ use pitr_cluster::tls::Security;
 use pitr_failure::{Code, Failure, advice, command};
 use pitr_foundation::cluster::members::{self, Member, StoreStatus};
 use pitr_foundation::cluster::{Cluster, gc_holds, pages, tidb};
+use pitr_foundation::juicefs::MetadataUrls;
 use pitr_foundation::{StorageUrl, time};
 use pitr_restore::last;
 use pitr_storage::cloud::CloudAccess;
 use schemars::JsonSchema;
 use serde::Serialize;
-use tokio::time::timeout;
 
 use crate::log::lost_history;
 use crate::log::status::{self, TaskReport};
 use crate::status::protection::Protection;
 use crate::status::sidecar_status::SidecarStatus;
 use crate::volumes;
+use crate::volumes::logged::{self, LoggedVolume};
 
 /// Where a sidecar listens unless told otherwise.
 const DEFAULT_SIDECAR: &str = "127.0.0.1:20190";
 /// Sidecars that are asked at a time.
 const AT_A_TIME: usize = 16;
-
-/// How long volumes and their buckets are asked.
-const CONTENTS_LIMIT: Duration = Duration::from_secs(5);
 
 /// What is asked for.
 #[derive(Clone, Debug)]
@@ -56,6 +54,8 @@ pub struct Request {
     pub max_lag: Option<Duration>,
     /// Credentials for storages of tasks.
     pub clouds: CloudAccess,
+    /// How clients of JuiceFS reach the cluster.
+    pub metadata_urls: MetadataUrls,
 }
 
 impl Request {
@@ -112,9 +112,9 @@ pub struct Report {
     /// What else an operator should know.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub notes: Vec<String>,
-    /// Those of the notes that need no attention.
-    #[serde(skip)]
-    pub routine_notes: Vec<String>,
+    /// The JuiceFS volumes in the logs.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub volumes: Vec<LoggedVolume>,
 }
 
 /// All that can be told while PD cannot be reached.
@@ -166,12 +166,11 @@ pub async fn look(
     let (registered, _) = cluster.tasks.list().await?;
     let wanted = request.wanted_task(&registered)?;
     let tasks = status::tasks(cluster, &stores, wanted, &request.clouds);
-    let contents = volumes::contents_of_logged(cluster, &registered, now, &request.clouds);
-    let (schema, tasks, asked, contents) = tokio::join!(
+    let (schema, tasks, asked, mut logged) = tokio::join!(
         tidb::schema(cluster),
         tasks,
         ask(request, cluster, &stores, &coordinators),
-        timeout(CONTENTS_LIMIT, contents),
+        logged::of_tasks(cluster, &registered, wanted, now, &request.clouds),
     );
     let tasks = tasks?;
     let lacks_backups = schema.is_some()
@@ -180,27 +179,19 @@ pub async fn look(
             .all(|task| task.archive.br.is_none() && task.archive_problem.is_none());
     let hazards: Vec<_> = tasks.iter().flat_map(TaskReport::hazard_notes).collect();
     let unlogged = volumes::without_log(cluster, &registered, now).await?;
-    // Where no store answers, no volume is known. The tasks say what is wrong then.
-    let volumes = contents.ok().and_then(Result::ok).unwrap_or_default();
-    let (mut contents, mut routine_notes) = (Vec::new(), Vec::new());
-    for volume in volumes {
-        let is_routine = volume.warning.is_none();
-        let note = format!(
-            "JuiceFS volume {:?}: {}",
-            volume.path,
-            volume.warning.unwrap_or(volume.contents.to_string())
-        );
-        routine_notes.extend(is_routine.then(|| note.clone()));
-        contents.push(note);
+    for volume in logged.iter_mut().flatten() {
+        volume.limit_to_archives(&registered, &tasks);
     }
+    let mut protection = Protection::of(&tasks, request.max_lag).without_volumes(&unlogged);
+    add_volume_faults(&mut protection, &logged, &request.metadata_urls);
     let temp_disks = members::temp_disk_notes(&stores);
     let is_shown = |task: &&Task| tasks.iter().any(|shown| shown.name == task.name);
     let copies =
         copies::of_tasks(cluster, registered.iter().filter(is_shown).collect(), now).await?;
     let report = Report {
         copies,
-        routine_notes,
-        protection: Protection::of(&tasks, request.max_lag).without_volumes(&unlogged),
+        protection,
+        volumes: logged.unwrap_or_default(),
         cluster_id,
         now: time::show(now),
         gc_safe_point: time::show(safe_point),
@@ -215,11 +206,34 @@ pub async fn look(
             .chain(hazards)
             .chain(lacks_backups.then(|| tidb::NO_FULL_BACKUP.to_owned()))
             .chain(temp_disks)
-            .chain(contents)
             .chain(lost_history::notes(cluster, &registered).await?)
             .collect(),
     };
     Ok((report, asked.silent))
+}
+
+/// Makes a fault of each volume whose files would be restored without their contents, or of not knowing that.
+fn add_volume_faults(
+    protection: &mut Protection,
+    volumes: &Result<Vec<LoggedVolume>, String>,
+    urls: &MetadataUrls,
+) {
+    match volumes {
+        Ok(volumes) => {
+            for volume in volumes {
+                if let Some(warning) = &volume.warning {
+                    let reason = format!("JuiceFS volume {:?}: {warning}", volume.path);
+                    protection.add_fault(reason, volume.action(urls));
+                }
+            }
+        }
+        Err(why) if protection.action().is_none() => protection.add_fault(
+            format!("the JuiceFS volumes cannot be checked: {why}"),
+            "check that all stores are reachable, and try again".into(),
+        ),
+        // The tasks have a fault, which is probably the cause.
+        Err(_) => {}
+    }
 }
 
 /// What sidecars answered.

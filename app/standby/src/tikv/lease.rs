@@ -20,7 +20,7 @@ use pitr_format::{EncodedRange, Ts};
 use pitr_foundation::cluster::Cluster;
 use pitr_foundation::json;
 use pitr_proto::etcdserverpb::RequestOp;
-use pitr_restore::juicefs_counters::set_next_chunk;
+use pitr_restore::juicefs_counters::separate_from_originals;
 use pitr_restore::last::LastRestore;
 use pitr_timeline::Timeline;
 use serde::{Deserialize, Serialize};
@@ -284,7 +284,7 @@ impl Lease for PdLease {
 
     async fn raise_counters(&self, volumes: &BTreeSet<String>) -> Result<(), Failure> {
         self.confirm().await?;
-        set_next_chunk(&self.cluster, volumes, self.cluster.now().await?).await
+        separate_from_originals(&self.cluster, volumes, self.cluster.now().await?).await
     }
 }
 

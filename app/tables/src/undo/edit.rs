@@ -35,6 +35,9 @@ pub(super) struct Edit {
     /// The rows whose new key has cascaded to this one, and which it still refers to.
     #[prost(bytes = "vec", repeated, tag = "7")]
     pub parents: Vec<Vec<u8>>,
+    /// The sets of rows that it belongs to, in which it is not known [which has moved where](super::moves).
+    #[prost(bytes = "vec", repeated, tag = "8")]
+    pub ambiguous_sets: Vec<Vec<u8>>,
 }
 
 /// Consecutive changes that are undone.

@@ -1,5 +1,7 @@
 //! Collects the history of each row that the undone changes have reached, and which rows have the unique values that it may need.
 
+mod orphans;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use pitr_failure::{Code, Failure};
@@ -9,14 +11,15 @@ use pitr_rows::keys::split_row_key;
 use prost::Message;
 use xxhash_rust::xxh3::xxh3_128;
 
+pub(super) use self::orphans::Requirement;
 use super::bounds::NearMisses;
 use super::edit::{Edit, Step};
 use super::order::{MAX_WAITING, too_many};
 use super::target::{Target, digest};
 use super::{Request, Scope, Selection, moves};
-use crate::Table;
 use crate::changes::spill::{Spill, damaged, pack, unpack};
 use crate::changes::{Collector, TransactionId};
+use crate::{Table, Zone};
 
 /// The transactions whose other tables are looked up.
 pub(super) const MAX_TRANSACTIONS: usize = 1_000;
@@ -35,8 +38,14 @@ const PARENTS: u8 = 4;
 const CHILDREN: u8 = 5;
 /// The identity of an inserted row, and its key.
 const INSERTED: u8 = 6;
+/// A value of a foreign key and the key of a changed row that has it at the end of the archive, and the last change of that row.
+const REFERRERS: u8 = 7;
+/// A value to which foreign keys refer, and a change that took it from a row.
+const WITHDRAWN: u8 = 8;
+/// Such a value that a changed row has at the end of the archive.
+const OFFERED: u8 = 9;
 /// This section and the following ones belong to [`moves`].
-pub(super) const MOVES: u8 = 7;
+pub(super) const MOVES: u8 = 10;
 
 /// A row that has changed since the time to restore, and has a certain unique value at the end of the archive.
 #[derive(Message)]
@@ -80,6 +89,8 @@ pub(super) struct Journal {
     /// The deleted rows that [`Scope::Deletions`] leaves out, because they exist under another key.
     pub moved_rows: u64,
     pub spill: Spill,
+    /// The first so many targets are undone. The others are their parents and children.
+    undone_targets: usize,
     /// The position of the target of each physical id.
     positions: BTreeMap<i64, usize>,
     selection: Selection,
@@ -88,7 +99,10 @@ pub(super) struct Journal {
 
 impl Collector for Journal {
     fn add(&mut self, version: &VersionSpan<'_>) -> Result<(), Failure> {
-        self.near_misses.add(&self.selection, version.committed);
+        let is_undone = self.position(version.key)? < self.undone_targets;
+        if is_undone {
+            self.near_misses.add(&self.selection, version.committed);
+        }
         if version.committed <= self.selection.period()[0] {
             return Ok(());
         }
@@ -102,6 +116,10 @@ impl Collector for Journal {
         }
 
         let is_newest = !std::mem::replace(&mut self.current.has_changes, true);
+        self.add_references(version, is_newest)?;
+        if !is_undone {
+            return Ok(());
+        }
         if is_newest {
             self.current.edit.latest = value.map(<[u8]>::to_vec);
             self.add_holder(version)?;
@@ -118,11 +136,6 @@ impl Collector for Journal {
 
 impl Journal {
     pub fn new(tables: &[Table], request: &Request, spill: Spill) -> Result<Self, Failure> {
-        let mut positions = BTreeMap::new();
-        for (position, table) in tables.iter().enumerate() {
-            let ids = table.info.physical_ids().into_iter();
-            positions.extend(ids.map(|id| (id, position)));
-        }
         Ok(Journal {
             targets: Target::of_tables(tables, request.zone.as_ref())?,
             scope: request.scope,
@@ -130,10 +143,18 @@ impl Journal {
             transactions: BTreeSet::new(),
             moved_rows: 0,
             spill,
-            positions,
+            undone_targets: tables.len(),
+            positions: positions_of(tables),
             selection: request.selection.clone(),
             current: Current::default(),
         })
+    }
+
+    /// Also follows the changes of the parents and children of the undone tables. `all`: those, followed by these.
+    pub fn observe(&mut self, all: &[Table], zone: Option<&Zone>) -> Result<(), Failure> {
+        self.targets = Target::of_tables(all, zone)?;
+        self.positions = positions_of(all);
+        Ok(())
     }
 
     fn is_selected(&mut self, version: &VersionSpan<'_>) -> Result<bool, Failure> {
@@ -448,6 +469,15 @@ impl Journal {
         let outcomes = self.spill.entries(OUTCOMES);
         outcomes.filter_map(move |entry| entry.and_then(conflict).transpose())
     }
+}
+
+fn positions_of(tables: &[Table]) -> BTreeMap<i64, usize> {
+    let mut positions = BTreeMap::new();
+    for (position, table) in tables.iter().enumerate() {
+        let ids = table.info.physical_ids().into_iter();
+        positions.extend(ids.map(|id| (id, position)));
+    }
+    positions
 }
 
 /// It has a fixed length, so that no key is a prefix of another.

@@ -8,26 +8,34 @@
 //!    because several statements may have left different ones.
 //! 3. If they have none in common but are equally many, all of them.
 //!
-//! Equal candidates are matched in the order of their keys.
+//! Equal candidates are matched in the order of their keys. That guess does no harm if all of them are restored. If one is not, or has
+//! later changes to carry back, the wrong rows might be restored, so all of them are conflicts.
 
 use pitr_failure::Failure;
+use pitr_format::Ts;
 use pitr_rows::sql::identifier;
 
 use super::Scope;
-use super::edit::{Edit, Values};
+use super::edit::{Decision, Edit, Values};
 use super::journal::{Journal, MOVES};
 use super::order::{MAX_WAITING, too_many};
 use super::similarity::{Common, Comparison};
 use super::target::{Target, digest};
-use crate::changes::spill::{Entry, pack};
+use crate::changes::spill::{Entry, pack, unpack};
 
 /// The rounds of step 2.
 const MAX_ROUNDS: u8 = 3;
 
+/// A round and a fingerprint that several linked rows have.
+const AMBIGUOUS: u8 = MOVES;
+/// Those of them whose rows are all conflicts, and the change that causes that.
+const BLOCKED: u8 = MOVES + 1;
+
 /// The sections of the journal for one round of matching.
 #[derive(Clone, Copy)]
 struct Round {
-    /// For the key of an old row, that to which its content went, and the reverse. The last byte says whether it is the only match.
+    /// For the key of an old row, that to which its content went, and the reverse. The fingerprint and a byte follow, which says whether
+    /// it is the only match.
     matches: [u8; 2],
     /// The old and the new rows, by their fingerprint and their key.
     fingerprints: [u8; 2],
@@ -35,11 +43,16 @@ struct Round {
 
 impl Round {
     fn new(number: u8) -> Self {
-        let first = MOVES + 4 * number;
+        let first = BLOCKED + 1 + 4 * number;
         Round {
             matches: [first, first + 1],
             fingerprints: [first + 2, first + 3],
         }
+    }
+
+    /// Names the rows with one fingerprint.
+    fn set_of(self, fingerprint: &[u8]) -> Vec<u8> {
+        [&self.matches[..1], fingerprint].concat()
     }
 }
 
@@ -177,7 +190,7 @@ fn match_fingerprints(journal: &Journal, round: Round) -> Result<(), Failure> {
             let next = [key(olds.next())?, key(news.next())?];
             let is_repeated = next.iter().flatten().any(|it| it.starts_with(print));
             let flagged =
-                |key: &[u8]| [key, &[u8::from(!is_repeated && previous != print)]].concat();
+                |key: &[u8]| [key, print, &[u8::from(!is_repeated && previous != print)]].concat();
             journal.spill.put(round.matches[OLD], from, flagged(to))?;
             journal.spill.put(round.matches[NEW], to, flagged(from))?;
             previous = print.to_vec();
@@ -187,20 +200,30 @@ fn match_fingerprints(journal: &Journal, round: Round) -> Result<(), Failure> {
     Ok(())
 }
 
+struct Match {
+    key: Vec<u8>,
+    /// The fingerprint, if there were several candidates.
+    ambiguous: Option<Vec<u8>>,
+}
+
 /// Follows the match of one side of a key once.
 fn take_match(
     journal: &Journal,
     round: Round,
     side: usize,
     key: &[u8],
-) -> Result<Option<(Vec<u8>, bool)>, Failure> {
+) -> Result<Option<Match>, Failure> {
     let Some(mut other) = journal.spill.get(round.matches[side], key)? else {
         return Ok(None);
     };
     let is_unique = other.pop() == Some(1);
+    let fingerprint = other.split_off(other.len().saturating_sub(FINGERPRINT_BYTES));
     journal.spill.remove(round.matches[side], key)?;
     journal.spill.remove(round.matches[1 - side], &other)?;
-    Ok(Some((other, is_unique)))
+    Ok(Some(Match {
+        key: other,
+        ambiguous: (!is_unique).then_some(fingerprint),
+    }))
 }
 
 /// Updates alone can match by chance, as after `SET n = n + 1`. Moves leave a key empty, or fill an empty one. Returns whether there
@@ -213,7 +236,16 @@ fn link_chains(journal: &Journal, round: Round) -> Result<bool, Failure> {
             continue;
         };
         let mut key = edit.key;
-        while let Some((other, _)) = take_match(journal, round, side, &key)? {
+        while let Some(Match {
+            key: other,
+            ambiguous,
+        }) = take_match(journal, round, side, &key)?
+        {
+            if let Some(fingerprint) = ambiguous {
+                journal
+                    .spill
+                    .put(AMBIGUOUS, &round.set_of(&fingerprint), Vec::new())?;
+            }
             if side == OLD {
                 connect(journal, &key, &other)?;
             } else {
@@ -222,7 +254,82 @@ fn link_chains(journal: &Journal, round: Round) -> Result<bool, Failure> {
             (key, has_linked) = (other, true);
         }
     }
+    mark_ambiguous(journal, round)?;
     Ok(has_linked)
+}
+
+/// Marks every candidate of an ambiguous move, also one that was left over.
+fn mark_ambiguous(journal: &Journal, round: Round) -> Result<(), Failure> {
+    if journal.spill.entries(AMBIGUOUS).next().is_none() {
+        return Ok(());
+    }
+    for section in round.fingerprints {
+        for entry in journal.spill.entries(section) {
+            let (entry, _) = entry?;
+            let (fingerprint, key) = entry.split_at(FINGERPRINT_BYTES);
+            let set = round.set_of(fingerprint);
+            if journal.spill.get(AMBIGUOUS, &set)?.is_none() {
+                continue;
+            }
+            let mut edit = journal.edit(key)?;
+            if open_end(&edit).is_some() || edit.links().next().is_some() {
+                edit.ambiguous_sets.push(set);
+                journal.store(&edit)?;
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Finds the ambiguous sets in which it matters which row has moved where.
+pub(super) fn block_ambiguous(
+    journal: &Journal,
+    decide: impl for<'e> Fn(&'e Journal, &'e Edit) -> Result<Decision<'e>, Failure>,
+) -> Result<(), Failure> {
+    if journal.spill.entries(AMBIGUOUS).next().is_none() {
+        return Ok(());
+    }
+    for edit in journal.edits() {
+        let edit = edit?;
+        if edit.ambiguous_sets.is_empty() {
+            continue;
+        }
+        let obstacle = match decide(journal, &edit)? {
+            Decision::Conflict(time) => Some(time),
+            // An interrupted undo has restored both halves of some moves.
+            Decision::Restored(time) => {
+                let mut is_half_restored = false;
+                for key in edit.links() {
+                    let other = journal.edit(key)?;
+                    is_half_restored |= !matches!(decide(journal, &other)?, Decision::Restored(_));
+                }
+                is_half_restored.then_some(time)
+            }
+            // The rows that are taken for moved ones stay, so this one may come back as a duplicate.
+            Decision::Restore(_) if journal.scope == Scope::Deletions => Some(edit.committed()),
+            Decision::Restore(_) => {
+                let step = edit.destination.as_ref().and_then(|it| it.steps.first());
+                step.map(|step| Ts::new(step.changed))
+            }
+        };
+        if let Some(time) = obstacle {
+            for set in &edit.ambiguous_sets {
+                journal.spill.put(BLOCKED, set, pack(&[time.get()]))?;
+            }
+        }
+    }
+    Ok(())
+}
+
+/// The change because of which an ambiguous set of this row is not restored.
+pub(super) fn blocked_by(journal: &Journal, edit: &Edit) -> Result<Option<Ts>, Failure> {
+    for set in &edit.ambiguous_sets {
+        if let Some(stored) = journal.spill.get(BLOCKED, set)? {
+            let ([time], _) = unpack(&stored)?;
+            return Ok(Some(Ts::new(time)));
+        }
+    }
+    Ok(None)
 }
 
 /// Rows that have exchanged their keys. Only distinct contents show that: `SET flag = 1 - flag` exchanges values too.
@@ -230,7 +337,11 @@ fn link_cycles(journal: &Journal, round: Round) -> Result<(), Failure> {
     for entry in journal.spill.entries(round.matches[OLD]) {
         let (first, _) = entry?;
         let (mut key, mut cycle, mut length) = (first.clone(), vec![first.clone()], 0);
-        while let Some((next, true)) = take_match(journal, round, OLD, &key)? {
+        while let Some(Match {
+            key: next,
+            ambiguous: None,
+        }) = take_match(journal, round, OLD, &key)?
+        {
             length += 1;
             if length <= MAX_WAITING {
                 cycle.push(next.clone());

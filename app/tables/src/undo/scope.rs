@@ -9,7 +9,7 @@ use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
 use pitr_foundation::time;
 use pitr_operations::past::Options;
-use pitr_rows::catalog::{self, Column, ForeignKey};
+use pitr_rows::catalog::{self, Column};
 
 use super::Request;
 use super::journal::{Journal, MAX_TRANSACTIONS};
@@ -86,13 +86,6 @@ pub(super) async fn select(
     let tables: Vec<_> = tables.into_values().collect();
     if let Some(refusal) = judgement.doubt.as_ref().filter(|_| tables.is_empty()) {
         return Err(refusal.clone());
-    }
-    let has_foreign_keys = tables.iter().any(|it| !it.info.foreign_keys.is_empty());
-    if has_foreign_keys || has_children(catalog, &tables).await? {
-        warnings.push(
-            "the SQL runs without foreign key checks, so that nothing cascades to later rows; afterwards, look for rows without a parent"
-                .to_owned(),
-        );
     }
     judgement.warnings.extend(warnings);
     Ok((tables, judgement))
@@ -220,21 +213,45 @@ fn has_same_values(left: &Column, right: &Column) -> bool {
     described(left) == described(right)
 }
 
-/// Returns whether a table in one of their databases has a foreign key to these tables.
-async fn has_children(catalog: &Catalog, tables: &[Table]) -> Result<bool, Failure> {
-    let names: Vec<_> = tables.iter().map(Table::name).collect();
-    let refers_to_selected = |key: &ForeignKey| {
-        let parent = Name::of_parent(key);
-        names.iter().any(|name| name.matches(&parent))
+/// Returns the undone tables, followed by their parents and children in any database. If one of these cannot be read, that is a doubt.
+pub(super) async fn with_relatives(
+    catalog: &Catalog,
+    tables: &[Table],
+    judgement: &mut Judgement,
+) -> Result<Vec<Table>, Failure> {
+    let refers_to = |child: &Table, parent: &Table| {
+        let mut keys = child.info.foreign_keys.iter();
+        keys.any(|key| parent.name().matches(&Name::of_parent(key)))
     };
-    let databases: BTreeSet<_> = names.iter().map(|name| name.database.clone()).collect();
-    for database in databases {
-        let table = None;
-        let children = catalog.newest(&Name { database, table }).await?.tables;
-        let mut keys = children.iter().flat_map(|child| &child.info.foreign_keys);
-        if keys.any(refers_to_selected) {
-            return Ok(true);
+    let is_relative = |other: &Table| {
+        tables.iter().all(|table| table.info.id != other.info.id)
+            && tables
+                .iter()
+                .any(|table| refers_to(table, other) || refers_to(other, table))
+    };
+    let mut all = tables.to_vec();
+    for generation in catalog.generations(None)? {
+        if generation.kind != Kind::Database || generation.ending.is_some() {
+            continue;
+        }
+        for table in catalog.newest(&generation.name).await?.tables {
+            if !is_relative(&table) {
+                continue;
+            }
+            match Definition::of(table.clone()) {
+                Ok(_) => all.push(table),
+                Err(refusal) => {
+                    let what = format!(
+                        "the SQL may leave rows without a parent, because {} cannot be read: {}",
+                        table.name(),
+                        refusal.what
+                    );
+                    let doubt = Failure::new(Code::RowsNotVerified, what)
+                        .action("after running the SQL, look for rows without a parent");
+                    judgement.doubt.get_or_insert(doubt);
+                }
+            }
         }
     }
-    Ok(false)
+    Ok(all)
 }

@@ -1,4 +1,4 @@
-//! A table that is undone, with what its rows have to do with each other.
+//! A table that is undone, or a parent or child of one, with what its rows have to do with each other.
 
 use std::sync::Arc;
 
@@ -19,9 +19,9 @@ pub(super) struct Target {
     pub table_name: Arc<str>,
     pub column_names: Vec<Arc<str>>,
     pub unique: UniqueKeys,
-    /// Its foreign keys to the undone tables,
+    /// Its foreign keys to the other targets,
     pub references: UniqueKeys,
-    /// and its columns to which those of the undone tables refer. Equal values of both belong together.
+    /// and its columns to which those of the targets refer. Equal values of both belong together.
     pub referenced: UniqueKeys,
     pub timestamps: Timestamps,
     /// Some row was changed by more than one of the undone transactions.

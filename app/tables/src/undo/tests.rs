@@ -41,6 +41,15 @@ fn undo(log: &Log, key: Key, selection: Selection) -> Result<Undone, Failure> {
 }
 
 fn undo_part(log: &Log, key: Key, selection: Selection, scope: Scope) -> Result<Undone, Failure> {
+    undo_table(log, &table(key), selection, scope)
+}
+
+fn undo_table(
+    log: &Log,
+    table: &crate::Table,
+    selection: Selection,
+    scope: Scope,
+) -> Result<Undone, Failure> {
     let dir = tempfile::tempdir().unwrap();
     let request = Request {
         names: Vec::new(),
@@ -49,7 +58,11 @@ fn undo_part(log: &Log, key: Key, selection: Selection, scope: Scope) -> Result<
         zone: None,
         to: dir.path().join("undo.sql"),
     };
-    let mut journal = Journal::new(&[table(key)], &request, Spill::create(dir.path())?)?;
+    let mut journal = Journal::new(
+        std::slice::from_ref(table),
+        &request,
+        Spill::create(dir.path())?,
+    )?;
     log.replay(request.selection.period(), &mut journal)?;
     request.selection.require_found(&journal.transactions)?;
     let (script, file) = (
@@ -201,7 +214,7 @@ fn moved(change: fn(u8) -> [u8; 2]) -> Log {
 
 #[test]
 fn a_moved_row_is_restored_entirely_or_stays_whatever_else_the_statement_changed() {
-    let changes: [fn(u8) -> [u8; 2]; 3] = [|id| [id * 10, 0], |id| [id * 10, 1], |id| [id, 1]];
+    let changes: [fn(u8) -> [u8; 2]; 2] = [|id| [id * 10, 0], |id| [id * 10, 1]];
     for change in changes {
         let mut log = moved(change);
         log.put(30, 2, [2, 99, 5]).delete(40, 103);
@@ -220,6 +233,66 @@ fn a_moved_row_is_restored_entirely_or_stays_whatever_else_the_statement_changed
             2
         );
     }
+}
+
+#[test]
+fn moved_rows_that_cannot_be_told_apart_are_restored_together_or_are_all_conflicts() {
+    let mut log = moved(|id| [id, 1]);
+    let undone = undo(&log, Key::Clustered, ACCIDENT).unwrap();
+    assert_eq!(undone.written.counts.expected(), 8);
+
+    log.delete(40, 103);
+    let undone = undo(&log, Key::Clustered, ACCIDENT).unwrap();
+    assert_eq!((undone.conflicts.len(), undone.statements.len()), (8, 0));
+
+    // A later change would be carried back to an arbitrary row.
+    let mut log = Log::default();
+    for id in 1..=2 {
+        log.put(5, id, [id, 0, 0]).delete(20, id);
+        log.put(20, id + 100, [id + 100, 0, 0]);
+    }
+    log.put(30, 101, [101, 0, 9]);
+    let undone = undo_part(&log, Key::ClusteredOnly, ACCIDENT, Scope::Columns).unwrap();
+    assert_eq!((undone.conflicts.len(), undone.statements.len()), (4, 0));
+}
+
+/// Undoes the accident in a table whose `n` refers to the `id` of another row.
+fn undo_in_tree(log: &Log) -> Undone {
+    let mut tree = table(Key::Clustered);
+    let name = |name: &str| serde_json::json!({"O": name, "L": name});
+    let key = serde_json::json!({
+        "fk_name": name("parent"), "state": 5, "version": 1, "on_delete": 0, "on_update": 0,
+        "cols": [name("n")], "ref_schema": name("shop"), "ref_table": name("t"), "ref_cols": [name("id")],
+    });
+    Arc::make_mut(&mut tree.info).foreign_keys = vec![serde_json::from_value(key).unwrap()];
+    undo_table(log, &tree, ACCIDENT, Scope::Rows).unwrap()
+}
+
+#[test]
+fn an_inserted_parent_that_has_since_got_a_child_is_a_conflict() {
+    let mut log = filled();
+    // 5 is the parent of 6, and 7 that of 8.
+    log.put(20, 5, [5, 50, 1]).put(20, 6, [6, 60, 5]);
+    log.put(20, 7, [7, 70, 1]).put(20, 8, [8, 80, 7]);
+    assert_eq!(undo_in_tree(&log).written.counts.deletes, 4);
+
+    log.put(30, 9, [9, 90, 6]);
+    let undone = undo_in_tree(&log);
+    assert_eq!(undone.conflicts, conflicts(&[(5, 30), (6, 30)]));
+    assert_eq!(undone.written.counts.deletes, 2);
+
+    log.delete(40, 9);
+    assert_eq!(undo_in_tree(&log).written.counts.deletes, 4);
+}
+
+#[test]
+fn a_deleted_child_whose_parent_was_deleted_later_is_a_conflict() {
+    let mut log = filled();
+    log.put(5, 5, [5, 50, 1]).delete(20, 5).delete(30, 1);
+    assert_eq!(undo_in_tree(&log).conflicts, conflicts(&[(5, 30)]));
+
+    log.put(40, 1, [1, 11, 0]);
+    assert_eq!(undo_in_tree(&log).written.counts.inserts, 1);
 }
 
 #[test]

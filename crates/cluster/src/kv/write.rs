@@ -22,10 +22,19 @@ pub(super) const RESTORE_SOURCE: u64 = 0xF0;
 impl KvClient {
     /// Writes one key.
     pub async fn put(&self, key: &Bytes, value: &Bytes) -> Result<(), KvError> {
+        self.mutate(kvrpcpb::Op::Put, key, value).await
+    }
+
+    /// Deletes one key.
+    pub async fn delete(&self, key: &Bytes) -> Result<(), KvError> {
+        self.mutate(kvrpcpb::Op::Del, key, &Bytes::new()).await
+    }
+
+    async fn mutate(&self, op: kvrpcpb::Op, key: &Bytes, value: &Bytes) -> Result<(), KvError> {
         let pair = [(key.clone(), value.clone())];
         let start = self.pd().tso().await?;
         let prewrite = |mut stub: Stub, context, _: &Region| {
-            let request = prewrite_request(context, &pair, start);
+            let request = prewrite_request(context, op, &pair, start);
             async move { stub.kv_prewrite(request).await }
         };
         let (answer, _) = self.call("KvPrewrite", key, prewrite).await?;
@@ -54,7 +63,7 @@ impl KvClient {
                 let request = kvrpcpb::PrewriteRequest {
                     try_one_pc: true,
                     min_commit_ts: start.get() + 1,
-                    ..prewrite_request(context, &pairs[..count], start)
+                    ..prewrite_request(context, kvrpcpb::Op::Put, &pairs[..count], start)
                 };
                 async move { stub.kv_prewrite(request).await }
             };
@@ -125,18 +134,19 @@ impl KvClient {
 /// The first key is the primary.
 fn prewrite_request(
     context: kvrpcpb::Context,
+    op: kvrpcpb::Op,
     pairs: &[(Bytes, Bytes)],
     start: Ts,
 ) -> kvrpcpb::PrewriteRequest {
-    let put = |(key, value): &(Bytes, Bytes)| kvrpcpb::Mutation {
-        op: kvrpcpb::Op::Put as i32,
+    let mutation = |(key, value): &(Bytes, Bytes)| kvrpcpb::Mutation {
+        op: op as i32,
         key: key.clone(),
         value: value.clone(),
         ..Default::default()
     };
     kvrpcpb::PrewriteRequest {
         context: Some(context),
-        mutations: pairs.iter().map(put).collect(),
+        mutations: pairs.iter().map(mutation).collect(),
         primary_lock: pairs
             .first()
             .map(|(key, _)| key.clone())

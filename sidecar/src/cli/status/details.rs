@@ -9,11 +9,7 @@ use pitr_operations::status::{Report, SidecarReport};
 use crate::cli::output;
 
 pub(super) fn lines(report: &Report) -> Vec<String> {
-    let mut lines: Vec<_> = report
-        .routine_notes
-        .iter()
-        .map(|note| format!("note: {note}"))
-        .collect();
+    let mut lines = Vec::new();
     for task in &report.tasks {
         lines.push(format!("\nstores of task {}:", task.name));
         lines.extend(

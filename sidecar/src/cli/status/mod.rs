@@ -9,7 +9,7 @@ use std::time::Duration;
 use pitr_daemon::storage::copy_environment;
 use pitr_failure::{Exit, Failure};
 use pitr_foundation::StorageUrl;
-use pitr_foundation::storage_url::environment;
+use pitr_foundation::storage_url::environment_with;
 use pitr_operations::status::health::LAG_LIMIT;
 use pitr_operations::status::{self, Report, Request, WithoutPd, copies};
 use schemars::JsonSchema;
@@ -114,7 +114,8 @@ async fn look(args: &Args) -> Result<(Report, Option<Failure>), Failure> {
         task_name: args.task_name.clone(),
         storage: args.storage.clone(),
         max_lag: args.max_lag,
-        clouds: environment(),
+        clouds: environment_with(args.storage.as_ref()),
+        metadata_urls: args.pd.metadata_urls(),
     };
     let (mut report, silent) = status::look(&args.pd.connect().await?, &request).await?;
     for url in &args.copies {

@@ -29,11 +29,11 @@ pub(super) fn lines(report: &Report, lag_limit: Duration) -> Vec<String> {
             .action()
             .map(|action| format!("action:    {}", output::advice(action))),
     );
-    let notes = report
-        .restore
-        .iter()
-        .chain(&report.notes)
-        .filter(|note| !report.routine_notes.contains(note));
+    for volume in &report.volumes {
+        let line = format!("JuiceFS volume {:?}: {volume}", volume.path);
+        lines.push(output::stored(&line));
+    }
+    let notes = report.restore.iter().chain(&report.notes);
     lines.extend(notes.map(|note| format!("note: {note}")));
     let verdict = lines.join("\n");
     for task in &report.tasks {

@@ -176,8 +176,13 @@ impl Run<'_> {
             }
         }
         let log = Box::pin(self.open_log(&target)).await?;
+        let judged_at = target.period()[1];
+        if self.request.applies {
+            log.trust_at(judged_at).require_before_use()?;
+        }
         let undoing = Box::pin(self.undo(&log, &target, undo));
         let mut report = log.data().while_read(undoing).await?;
+        report.trust = Some(log.trust_at(judged_at));
         drop(log);
         Box::pin(self.list_other_changes(&target, &mut report.tally)).await;
         Box::pin(self.name_later_bursts(&target)).await;

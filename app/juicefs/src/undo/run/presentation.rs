@@ -95,6 +95,7 @@ impl Run<'_> {
 
     pub(super) fn report(&self, target: &Target, undo: Option<&Undo>, status: Status) -> Report {
         Report {
+            trust: None,
             volume: self.search.volume.clone(),
             period: target.period(),
             arguments: self.search.arguments(target.period()),

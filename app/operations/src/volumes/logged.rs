@@ -1,0 +1,194 @@
+//! Whether the contents of a logged volume are retained for as long as its metadata.
+
+use std::fmt;
+use std::time::Duration;
+
+use futures::stream::{StreamExt as _, TryStreamExt as _, iter};
+use pitr_cluster::tasks::Task;
+use pitr_failure::{Advice, Failure, advice, command};
+use pitr_format::Ts;
+use pitr_foundation::cluster::Cluster;
+use pitr_foundation::juicefs::kept::{KeptContents, Reach};
+use pitr_foundation::juicefs::{self, MetadataUrls, Setting, ownership};
+use pitr_foundation::storage::quoted;
+use pitr_foundation::{ranges, time};
+use pitr_storage::cloud::CloudAccess;
+use schemars::JsonSchema;
+use serde::Serialize;
+use tokio::time::timeout;
+
+use super::{LogReach, logs, metadata_only, reach_of};
+use crate::log::status::TaskReport;
+
+/// Buckets that are asked at a time.
+const BUCKETS_AT_A_TIME: usize = 16;
+/// How long `status` waits for all volumes. It exceeds the limits of the search and of one bucket together.
+const STATUS_LIMIT: Duration = Duration::from_secs(20);
+
+/// Who is responsible for the contents of a volume.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum Role {
+    /// It deletes its own contents, so its trash or its bucket must retain them.
+    Owner,
+    /// The same, but the user has chosen to protect only its metadata.
+    MetadataOnly,
+    /// It is a restored copy, and the original deletes the contents.
+    Copy,
+}
+
+impl Role {
+    pub(super) async fn of(
+        cluster: &Cluster,
+        path: &str,
+        setting: &Setting,
+        now: Ts,
+    ) -> Result<Self, Failure> {
+        Ok(if ownership::is_guarded(cluster, path, now).await? {
+            Role::Copy
+        } else if metadata_only::is_chosen(cluster, path, setting).await? {
+            Role::MetadataOnly
+        } else {
+            Role::Owner
+        })
+    }
+}
+
+/// A JuiceFS volume in a log.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
+pub struct LoggedVolume {
+    /// Its path in the metadata URL.
+    pub path: String,
+    /// Who is responsible for its contents.
+    pub role: Role,
+    /// For how long deleted contents can come back.
+    pub contents: KeptContents,
+    /// The earliest time whose files can be restored with their contents; null for a copy, or if nothing can be restored yet.
+    pub files_restorable_from: Option<time::Shown>,
+    /// Why the contents are retained too briefly for the archive; null if they are not, or if its role makes that irrelevant.
+    pub warning: Option<String>,
+    /// For how long they are needed.
+    #[serde(skip)]
+    pub reach: Reach,
+    /// Contents that were in use at this time or later still exist.
+    #[serde(skip)]
+    retained_from: Ts,
+}
+
+impl LoggedVolume {
+    /// Returns the ways to retain its contents.
+    pub(crate) fn action(&self, urls: &MetadataUrls) -> Advice {
+        let url = urls.of(&self.path);
+        let days = self.reach.days() + 1;
+        let volume = quoted(&self.path);
+        advice![
+            "run `juicefs config {url} --trash-days {days}`, or enable versioning in the bucket. To protect only the metadata, run ",
+            command!["volumes", Cluster, "--metadata-only {volume}"]
+        ]
+    }
+
+    async fn read(
+        cluster: &Cluster,
+        path: String,
+        reach: Reach,
+        now: Ts,
+        clouds: &CloudAccess,
+    ) -> Result<Option<Self>, Failure> {
+        let stored = juicefs::setting_value(cluster, &path, now).await?;
+        let setting = stored.and_then(|value| Setting::parse(&value).ok());
+        let Some(setting) = setting.filter(Setting::has_bucket) else {
+            return Ok(None);
+        };
+        let role = Role::of(cluster, &path, &setting, now).await?;
+        let contents = KeptContents::of_setting(&setting, clouds).await;
+        let (key, end) = ranges::of_key(&juicefs::setting_key(&path));
+        let written = cluster.kv().written_since(key, end, Ts::ZERO, &[]).await?;
+        let configured_at = written.and_then(|written| written.commit_ts);
+        Ok(Some(LoggedVolume {
+            warning: contents.warning(reach).filter(|_| role == Role::Owner),
+            retained_from: contents.retained_from(now, configured_at.unwrap_or(now)),
+            files_restorable_from: None,
+            path,
+            role,
+            contents,
+            reach,
+        }))
+    }
+
+    /// Sets the earliest restorable time, which also depends on where the archives begin.
+    pub(crate) fn limit_to_archives(&mut self, registered: &[Task], tasks: &[TaskReport]) {
+        let keys = juicefs::range_of(&self.path);
+        let has_volume = |report: &&TaskReport| {
+            let mut tasks = registered.iter();
+            tasks.any(|task| task.name == report.name && ranges::overlap(&task.ranges, &keys))
+        };
+        let windows = tasks.iter().filter(has_volume);
+        let starts = windows.filter_map(|task| Some(task.archive.recoverable.as_ref()?.from.ts()));
+        if self.role != Role::Copy {
+            let from = starts.min().map(|start| start.max(self.retained_from));
+            self.files_restorable_from = from.map(time::show);
+        }
+    }
+}
+
+impl fmt::Display for LoggedVolume {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.role == Role::Copy {
+            let volume = quoted(&self.path);
+            let own = command!["volumes own", Cluster, "--volume {volume}"];
+            return write!(
+                f,
+                "a restored copy, which deletes no contents and never empties its trash. If it replaces the original, run {own}"
+            );
+        }
+        if self.role == Role::MetadataOnly {
+            f.write_str("only its metadata is protected, as requested; ")?;
+        }
+        if let Some(from) = &self.files_restorable_from {
+            write!(f, "files can be restored from {} on; ", from.to_second())?;
+        }
+        self.contents.fmt(f)
+    }
+}
+
+/// Returns the volumes of the running tasks, or of the one that is `wanted`. The error is the reason why they are unknown.
+pub(crate) async fn of_tasks(
+    cluster: &Cluster,
+    registered: &[Task],
+    wanted: Option<&str>,
+    now: Ts,
+    clouds: &CloudAccess,
+) -> Result<Vec<LoggedVolume>, String> {
+    let mut tasks = registered.to_vec();
+    tasks.retain(|task| {
+        let has_ended = (1..now.get()).contains(&task.info.end_ts);
+        !has_ended && wanted.is_none_or(|name| name == task.name)
+    });
+    let reading =
+        async { contents_in(cluster, &logs(cluster, &tasks, now).await?, now, clouds).await };
+    timeout(STATUS_LIMIT, Box::pin(reading))
+        .await
+        .map_err(|_| "the cluster does not respond".to_owned())?
+        .map_err(|failure| failure.what)
+}
+
+/// Asks the buckets of the volumes in logs that need not exist yet.
+pub(crate) async fn contents_in(
+    cluster: &Cluster,
+    logs: &[LogReach],
+    now: Ts,
+    clouds: &CloudAccess,
+) -> Result<Vec<LoggedVolume>, Failure> {
+    let ranges: Vec<_> = logs.iter().flat_map(|(ranges, _)| ranges.clone()).collect();
+    let mut reading = Vec::new();
+    for path in juicefs::volumes(cluster, &ranges, now).await? {
+        if let Some(reach) = reach_of(&path, logs) {
+            reading.push(LoggedVolume::read(cluster, path, reach, now, clouds));
+        }
+    }
+    let found: Vec<_> = iter(reading)
+        .buffered(BUCKETS_AT_A_TIME)
+        .try_collect()
+        .await?;
+    Ok(found.into_iter().flatten().collect())
+}
