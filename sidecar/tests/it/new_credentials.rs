@@ -75,8 +75,8 @@ fn sidecars_log_and_take_snapshots_without_storing_the_keys_of_the_url_in_pd() {
         cluster.run(&["status", "-s", &url]).code == 0
     });
 
-    let registered = Keys::of(&cluster).get("/tidb/br-stream/info/pitr").unwrap();
-    let registered = String::from_utf8_lossy(&registered);
+    let task = Keys::of(&cluster).get("/tidb/br-stream/info/pitr").unwrap();
+    let registered = String::from_utf8_lossy(&task);
     assert!(
         SECRETS.iter().all(|secret| !registered.contains(secret)),
         "{registered}"

@@ -25,6 +25,17 @@ def printed_command(text: str, word: str) -> str:
     return commands[-1]
 
 
+def share(archive: pathlib.Path, group: int) -> None:
+    """Lets a group read an archive, and what is added to it later."""
+    # The second pass finds what the running log has created during the first.
+    for _attempt in range(2):
+        for folder, _, files in os.walk(archive):
+            for path in folder, *(os.path.join(folder, file) for file in files):
+                with contextlib.suppress(FileNotFoundError):
+                    os.chown(path, -1, group)
+                    os.chmod(path, 0o2750 if path == folder else 0o640)
+
+
 class User:
     """Root or an ordinary user, with a home directory, and with both programs in `PATH`."""
 
@@ -35,6 +46,7 @@ class User:
             folder.mkdir()
         os.chown(self.home, uid, uid)
         volume.place.folder.chmod(0o755)
+        share(volume.place.path("archive"), uid)
         # The programs may be in a private home directory.
         for program in TARGET / "tikv-pitr", JUICEFS:
             try:
