@@ -140,7 +140,8 @@ class LoggedVolume:
         wait_sorted(self.place.path("archive"), at)
 
     def command(self, *args: object) -> list[str | bytes]:
-        words = TARGET / "tikv-pitr", *args, "-s", self.archive, *(("--juicefs", JUICEFS) if "recover" in args else ())
+        """Only the cluster knows the present, because its clock is ahead of that of the machine."""
+        words = "env", f"TIKV_PITR_PD={self.cluster.pd}", TARGET / "tikv-pitr", *args, "-s", self.archive, *(("--juicefs", JUICEFS) if "recover" in args else ())
         return [word if isinstance(word, bytes) else str(word) for word in words]
 
     def run(self, *args: object, ends: tuple[int, ...] = (0,)) -> subprocess.CompletedProcess[str]:

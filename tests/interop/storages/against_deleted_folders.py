@@ -204,7 +204,7 @@ class Manual(VolumeTest):
         def run(command, ends=0):
             for name, value in names.items():
                 command = command.replace(name, str(value))
-            environment = os.environ | {"PATH": f"{TARGET}:{JUICEFS.parent}:{os.environ['PATH']}"}
+            environment = os.environ | {"PATH": f"{TARGET}:{JUICEFS.parent}:{os.environ['PATH']}", "TIKV_PITR_PD": self.source.pd}
             done = subprocess.run(["bash", "-c", command], env=environment, capture_output=True, text=True)
             self.assertEqual(done.returncode, ends, f"{command}\n{done.stdout}\n{done.stderr}")
             return done.stdout

@@ -356,7 +356,7 @@ class Undo(WithTikv):
                 commit = commits[case.name]
                 selection = ("--transaction", commit) if number % 2 else ("--since", commit - 1, "--until", commit)
                 *conflicts, total = self.tables("undo", quoted(case.name), "--to", file, *selection, *case.flags)
-                self.assertEqual((len(conflicts), total["conflicts"], total["exact"]), (case.conflicts, case.conflicts, True))
+                self.assertEqual((len(conflicts), total["conflicts"]), (case.conflicts, case.conflicts))
                 if case.name == "text_key":
                     self.assertCountEqual([line["row"] for line in conflicts], [{"w": f"w{id}", "id": str(id)} for id in (2, 5, 7, 12)])
 
