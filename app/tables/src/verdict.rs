@@ -15,6 +15,8 @@ use pitr_timeline::{CheckedState, Trust, Warning, doubts};
 
 use crate::Name;
 
+const ROWS_MAY_BE_WRONG: &str = "rows may be wrong";
+
 /// What the user of some rows has to know.
 #[derive(Clone, Debug, Default)]
 pub struct Judgement {
@@ -60,6 +62,14 @@ impl Judgement {
     pub(crate) fn of_rows(state: &CheckedState, index_builds: &[Period]) -> Self {
         let verdict = state.trust(Purpose::Rows(index_builds.to_vec()));
         let mut judgement = Self::new(&state.warnings(), &verdict, &state.slices.uri);
+        // The ingests of index builds have a more precise warning.
+        let is_other_change =
+            |gap: &Gap| gap.cause.change().is_some() && !gap.is_ingest_of(index_builds);
+        if !verdict.gaps().any(is_other_change) {
+            judgement
+                .warnings
+                .retain(|it| !it.starts_with(ROWS_MAY_BE_WRONG));
+        }
         let warning = describe_index_ingests(&state.trust(Purpose::Keys).findings, index_builds);
         judgement.warnings.extend(warning);
         judgement
@@ -93,7 +103,7 @@ impl Judgement {
         let is_shown = |it: &&Warning| !matches!(it, Warning::Unlogged(_));
         let shown = warnings.iter().filter(is_shown).map(Warning::to_string);
         let worst = verdict.gaps().find(|gap| gap.cause.change().is_some());
-        let change = worst.map(|gap| format!("rows may be wrong: {}", doubts::describe(gap)));
+        let change = worst.map(|gap| format!("{ROWS_MAY_BE_WRONG}: {}", doubts::describe(gap)));
         let failure = |what| Failure::new(Code::RowsNotVerified, what).at(uri);
         let risk = warnings.iter().find(|warning| warning.is_accepted_risk());
         let inexact = verdict

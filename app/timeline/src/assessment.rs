@@ -111,10 +111,11 @@ impl Assessment {
             .map_or(Grade::Refused, |verdict| verdict.grade)
     }
 
-    /// How that restore would end, if it is not refused.
+    /// How that restore would end. If it needs an external snapshot, only the log is judged.
     pub fn trust(&self, timeline: &Timeline, consent: Consent) -> Trust {
         let verdict = self
             .verdict()
+            .filter(|verdict| verdict.grade < Grade::Refused)
             .unwrap_or_else(|| self.completeness.findings.clone());
         Trust::of(verdict, Some(timeline.archive()), consent)
     }

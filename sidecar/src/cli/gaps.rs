@@ -1,8 +1,9 @@
 //! `gaps`: whether an archive holds every change, by its metadata alone. Needs the storage alone.
 
 use pitr_archive::Env;
+use pitr_archive::verdict::Grade;
 use pitr_daemon::storage;
-use pitr_failure::{Code, Exit, NextCommand};
+use pitr_failure::{Code, Exit, Failure, NextCommand};
 use pitr_timeline::{Consent, When, assessment};
 
 use super::args::{OutputArgs, StorageArgs, point_at};
@@ -59,6 +60,16 @@ pub async fn run(args: Args) -> Outcome {
         ));
     }
     found.completeness.require()?;
+    // The log may be complete, and still be of no use without the snapshot before it.
+    if let Some(lost) = found.archive.damaged_snapshots.last()
+        && found.grade() == Grade::Refused
+    {
+        let what = format!(
+            "no usable snapshot precedes this point in time: {}",
+            lost.what
+        );
+        return Err(Failure::new(Code::ArchiveDamaged, what).at(&timeline.info().uri));
+    }
     let consent = Consent {
         doubts: args.accept_doubts,
         ..Consent::default()

@@ -120,7 +120,9 @@ fn an_estimate_states_its_confidence_and_uses_the_given_rates() {
 
 #[test]
 fn internal_counters_are_printed_only_with_verbose() {
-    let archive = GoldenArchive::with_head("log-basic").proven_empty();
+    let archive = GoldenArchive::with_head("log-basic")
+        .proven_empty()
+        .sealed();
     let url = archive.url();
     for (command, counter) in [
         ("restore point --dry-run", "requests:"),

@@ -101,7 +101,7 @@ class Benchmark:
         costs, folder = [], self.place.path("export")
         for _ in range(self.args.runs):
             with tempfile.TemporaryDirectory(dir=self.place.folder) as temp:
-                flags = "--to", folder, *time, "--temp-dir", temp, "--wait=0s", "--json"
+                flags = "--to", folder, *time, "--temp-dir", temp, "--wait=0s", "--accept-doubts", "--json"
                 costs.append(run("env", f"XDG_CACHE_HOME={temp}", self.args.program, "tables", "export", "test.orders", "-s", self.guide.archive, *flags))
             self.check("tikv-pitr", folder, expected)
         return median(costs)

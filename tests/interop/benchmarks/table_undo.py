@@ -28,7 +28,7 @@ def undo_once(place: Workplace, guide: Guide, session: Session, args: argparse.N
     commit = json.loads(session.value("SELECT @@tidb_last_txn_info"))["commit_ts"]
     wait_until_idle(guide)
 
-    flags = "--transaction", commit, "--to", file, "-s", guide.archive, "--wait=0s"
+    flags = "--transaction", commit, "--to", file, "-s", guide.archive, "--wait=0s", "--accept-doubts"
     writing = run("env", f"XDG_CACHE_HOME={place.path(f'cache-{commit}')}", args.program, "tables", "undo", *flags)
     client = "--no-defaults", "--comments", "-h", "127.0.0.1", "-P", guide.source.port, "-u", "root", "--batch", "--skip-column-names"
     loading = run("sh", "-c", 'exec "$@" <"$0"', file, f"{program('mysql')}/mysql", *client, store=store)

@@ -8,6 +8,7 @@ import urllib.error
 import urllib.request
 
 from harness.ports import free_port
+from harness.txn_client import unrounded
 from harness.workplace import ANSWER_SECONDS, TARGET, Failure, end, wait_until
 from interop.launchers.certificates import Plain
 from interop.launchers.pd import RealPd
@@ -157,7 +158,7 @@ class Fleet:
         return self.verb("log", "status", ends=(0, 21))
 
     def now(self):
-        return self.log_status()["now"]
+        return unrounded(lambda: self.log_status()["now"])
 
     def task(self, name):
         tasks = self.log_status()["tasks"]

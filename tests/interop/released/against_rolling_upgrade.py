@@ -184,12 +184,13 @@ class WithBothVersions(unittest.TestCase):
             return sorted(key for key in found | expected if found.get(key) != expected.get(key))
 
         self.assertGreater(len(expected), 0)
-        self.assertEqual(json.loads(self.place.tikv_pitr("gaps", "-s", self.url, "--json"))["gaps"], [])
+        # Older releases leave times without a proof. The flag accepts no known loss.
+        self.assertEqual(json.loads(self.place.tikv_pitr("gaps", "-s", self.url, "--json", "--accept-doubts"))["gaps"], [])
         # A snapshot would hide what the log has lost before it.
-        self.assertEqual(differences(scan(self.place, self.archive, at, "--log-only")), [])
+        self.assertEqual(differences(scan(self.place, self.archive, at, "--log-only", "--accept-doubts")), [])
 
         target = Cluster(self.place, "target").start()
-        target.restore(self.url, at)
+        target.restore(self.url, at, "--accept-doubts")
         self.assertEqual(differences(read_all(TxnClient(target.pd), at)), [])
 
 

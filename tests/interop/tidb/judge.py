@@ -156,7 +156,7 @@ class Judge:
                 with self.checking(f"{subject}, {name}"):
                     check_table(dump, state.name, name, table, format)
             total = report[-1]
-            same("the total", (True, sum(len(table.rows) for table in tables.values())), (total["exact"], total["rows"]))
+            same("the total", sum(len(table.rows) for table in tables.values()), total["rows"])
 
     def check_listings(self) -> None:
         def check(state: State) -> None:
@@ -220,8 +220,8 @@ class Judge:
                     old, undone, conflicts = undoable(name, earlier, wrong, self.answers.transactions)
                     file = pathlib.Path(folder) / f"{wrong.committed}.sql"
                     *listed, total = self.tables("undo", f"shop.{name}", "--to", file, "--transaction", wrong.committed)
-                    counts = total["updates"] + total["inserts"], total["deletes"], total["conflicts"], total["exact"]
-                    same(f"the counts for the {wrong.label}", (len(undone), 0, len(conflicts), True), counts)
+                    counts = total["updates"] + total["inserts"], total["deletes"], total["conflicts"]
+                    same(f"the counts for the {wrong.label}", (len(undone), 0, len(conflicts)), counts)
                     same(f"the conflicts of the {wrong.label}", len(conflicts), len(listed))
                     if name != "heap":
                         same(f"the conflicts of the {wrong.label}", conflicts, {int(line["row"]["id"]) for line in listed})

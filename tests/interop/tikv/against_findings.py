@@ -117,7 +117,7 @@ class UnnoticedRangeDelete(WithSharedDeployment):
         after = it.client.now()
         self.assert_exit(20, "verify", "live", "-u", it.pd, "-s", it.url, "--at", before, says="20 of the keys")
 
-        verified = json.loads(it.place.tikv_pitr("verify", "restore", "-s", it.url, "--at", before, "--json"))
+        verified = json.loads(it.place.tikv_pitr("verify", "restore", "-s", it.url, "--at", before, "--json", ends=(23,)))
         # The keys that are older than the log, and the destroyed ones.
         self.assertEqual(verified["keys"], 40, verified)
 

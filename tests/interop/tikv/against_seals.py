@@ -34,7 +34,7 @@ class Sealed(WithOwnLog):
         self.client.begin().put_together(keys, [os.urandom(1 + n * 20) for n in range(30)])
 
     def gaps(self) -> dict[str, Any]:
-        report: dict[str, Any] = json.loads(self.place.tikv_pitr("gaps", "-s", self.url, "--json", ends=(0, 20)))
+        report: dict[str, Any] = json.loads(self.place.tikv_pitr("gaps", "-s", self.url, "--json", "--accept-doubts", ends=(0, 20, 23)))
         return report
 
     def meta_files(self) -> set[pathlib.Path]:

@@ -106,8 +106,8 @@ pub(super) async fn run(args: Args) -> Outcome {
     };
     let source = (!args.without_archive)
         .then(|| args.writer.open(&url))
-        .transpose();
-    let source = source.map_err(pitr_standby::archive_unreadable)?;
+        .transpose()
+        .map_err(pitr_standby::archive_unreadable)?;
     if let (Some(source), Some(Ok(Point::Tso(ts))), false) = (
         &source,
         args.at.as_deref().map(Point::parse),

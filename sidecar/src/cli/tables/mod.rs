@@ -7,6 +7,7 @@ pub(super) mod history;
 pub(super) mod ls;
 pub(super) mod undo;
 
+#[cfg(test)]
 pub(super) use self::args::Judged;
 use super::reading::reading;
 use super::{Outcome, interruptible};

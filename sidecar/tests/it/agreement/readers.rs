@@ -94,6 +94,11 @@ impl Reader {
         if self == Reader::Pin && ran.code == 0 && has_doubt(&ran) {
             return (vec![Unproven, Inexact], ran.stderr);
         }
+        // The standby has followed the log, and does not depend on that snapshot.
+        let is_of_snapshot = ran.stderr.contains("an older version created the snapshot");
+        if self == Reader::Promotion && ran.code == 0 && is_of_snapshot {
+            return (vec![Unproven], ran.stderr);
+        }
         // That a key had no value is an exact answer too.
         if self == Reader::Get && ran.stderr.contains("PITR1416") {
             return (vec![Exact], ran.stderr);

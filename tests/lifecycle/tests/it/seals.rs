@@ -63,7 +63,11 @@ fn gaps(world: &World) -> Completeness {
 
 /// The warnings of a reader of the end of the log.
 fn open(world: &World) -> Result<String, Failure> {
-    let source = LogSource::at(timeline(world), When::at(world.checkpoint));
+    open_at(world, When::at(world.checkpoint))
+}
+
+fn open_at(world: &World, when: When) -> Result<String, Failure> {
+    let source = LogSource::at(timeline(world), when);
     let state = world.block_on(source.open())?;
     Ok(state.warnings().iter().map(ToString::to_string).collect())
 }
@@ -590,12 +594,16 @@ fn a_copy_with_an_old_checkpoint_says_that_its_log_goes_on() {
         world.run(&[Step::Write(65); 10]).unwrap();
         world.run(&[Step::Flush]).unwrap();
     }
-    assert_eq!(open(&world).unwrap(), "");
+    assert_eq!(open_at(&world, When::default()).unwrap(), "");
     world
         .storage
         .contents()
         .set(&checkpoint_path(1), old.into());
-    assert!(open(&world).unwrap().contains("v1/global_checkpoint/"));
+    assert!(
+        open_at(&world, When::default())
+            .unwrap()
+            .contains("v1/global_checkpoint/")
+    );
     let found = world
         .block_on(find_gaps(&timeline(&world), &When::default()))
         .unwrap();
