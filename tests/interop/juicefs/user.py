@@ -53,7 +53,7 @@ class User:
                 os.link(program.resolve(), programs / program.name)
             except OSError:
                 shutil.copy(program, programs)
-        self.environment = {"HOME": str(self.home), "TMPDIR": str(self.home), "PATH": f"{programs}:{os.defpath}"}
+        self.environment = {"HOME": str(self.home), "TMPDIR": str(self.home), "PATH": f"{programs}:{os.defpath}", "TIKV_PITR_PD": volume.cluster.pd}
 
     @contextlib.contextmanager
     def working(self) -> Iterator[None]:
