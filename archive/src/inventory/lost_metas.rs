@@ -1,7 +1,7 @@
 //! Finds metas that are probably lost in a period without a proof, by the log files that they have left behind.
 
 use pitr_format::Ts;
-use pitr_format::object_name::oldest_change;
+use pitr_format::object_name::{Generation, META_DIR, MetaName, oldest_change};
 use pitr_storage::StorageError;
 
 use super::gaps::of_stretch;
@@ -42,11 +42,25 @@ pub async fn add(
         .collect();
     dated.sort();
     dated.dedup_by_key(|(at, _)| facts.snapshots.partition_point(|origin| origin.at < *at));
-    for (at, log) in dated.into_iter().filter(|(at, _)| *at <= supervised) {
+    dated.retain(|(at, _)| *at <= supervised);
+    if !dated.is_empty() && has_meta_of_another_writer(archive).await? {
+        return Ok(logs);
+    }
+    for (at, log) in dated {
         let cause = Cause::LostMeta(log.clone());
         facts.gaps.push(Gap::new((at.prev(), at), cause));
     }
     Ok(logs)
+}
+
+/// Returns whether a meta has a name that TiKV never writes. A search by time misses it, and it may refer to any log file.
+async fn has_meta_of_another_writer(archive: &Archive) -> Result<bool, StorageError> {
+    let is_foreign = |path: &str| match MetaName::parse(path) {
+        Ok(name) => name.generation < Generation::G2 && path.starts_with(&format!("{META_DIR}00")),
+        Err(_) => path.ends_with(".meta"),
+    };
+    let metas = archive.storage().list(META_DIR).await?;
+    Ok(metas.iter().any(|meta| is_foreign(&meta.path)))
 }
 
 /// Returns when `serve` began to supervise the log; `None` if it never has.
