@@ -143,15 +143,15 @@ class Present(unittest.TestCase):
             dav.must("DELETE", "photos")
 
         volume.webdav(accident)
-        for search in ("volumes", "history", "--bursts"), ("archive", "find", "--contains", "photos"):
-            self.assertRegex(self.run_command(*search, "--wait", "0s", *self.pd).stderr, "the archive ends at .* may be missing")
+        for search, code in (("volumes", "history", "--bursts"), 23), (("archive", "find", "--contains", "photos"), 0):
+            self.assertRegex(self.run_command(*search, "--wait", "0s", *self.pd, code=code).stderr, "the archive ends at .* may be missing")
         recover = "volumes", "recover", "--juicefs", JUICEFS, "--to", self.place.path("recovered")
         self.run_command(*recover, "/photos", *self.pd)
         self.assertCountEqual([file.name for file in self.place.path("recovered").iterdir()], names[1:])
 
         self.place.path("list").write_text(f"/photos/{names[1]}\n", encoding="gbk")
         for flags in (), ("--at", "latest"):
-            done = self.run_command(*recover, "--paths-from", self.place.path("list"), *flags, code=10)
+            done = self.run_command(*recover, "--paths-from", self.place.path("list"), *flags, *self.pd, code=10)
             self.assertIn("not valid UTF-8", done.stdout + done.stderr)
 
     def test_rows_are_found_right_after_their_change(self) -> None:

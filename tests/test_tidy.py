@@ -21,7 +21,7 @@ Module = tuple[str, ...]
 # Habits that make code hard to read, with the number of places that still have them. A number may only go down: new code does not add to
 # it, and whoever improves a file records the new number.
 HABITS = {
-    "`match` on one boolean; use `if`": (r"\bmatch\b[^{;]*\{\s*(?:true|false) =>", 104),
+    "`match` on one boolean; use `if`": (r"\bmatch\b[^{;]*\{\s*(?:true|false) =>", 103),
     "a statement split in two (`let x = f(); let x = x.g();`)": (r"\blet (?:mut )?(\w+) = [^;]*;\s*\n\s*let (?:mut )?\1 = \1\b", 88),
     "a constant that does not name its subject": (r"\bconst (?:LOOK|PATIENCE|AT_A_TIME|LONG|GONE|SOON|SILENCE|CALL|EVERY|BEAT|LEAVE):", 30),
     "a name from the list of words to avoid": (

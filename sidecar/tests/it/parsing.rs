@@ -123,7 +123,8 @@ proptest! {
         let temp = temp.map(|path| format!("temp-path = {}\n", quoted(&path))).unwrap_or_default();
         let text = format!(
             "pd-endpoints = {hosts:?}\n{store}\nmemory-budget = \"{mib}MiB\"\n{temp}\
-             lag-limit = \"{seconds}s\"\nlock-standstill = \"3m\"\n[log-sorting]\nenable = false\n\
+             lag-limit = \"{seconds}s\"\nlock-standstill = \"3m\"\n\
+             verify-restore-interval = \"1d\"\n[log-sorting]\nenable = false\n\
              [log-backup]\nmax-flush-interval = \"{seconds}s\"\n\
              file-size-limit = \"{kib}KiB\"\nnum-threads = {threads}\n"
         );

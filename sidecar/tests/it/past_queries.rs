@@ -36,7 +36,16 @@ fn text(value: &Value) -> String {
 }
 
 fn scan(url: &str, at: u64) -> Pairs {
-    let ran = tikv_pitr(&["scan", "--json", "-s", url, "--at", &at.to_string()]);
+    // No `serve` has sealed the recorded archives.
+    let ran = tikv_pitr(&[
+        "scan",
+        "--json",
+        "--accept-doubts",
+        "-s",
+        url,
+        "--at",
+        &at.to_string(),
+    ]);
     let entries = lines(&ran).into_iter();
     entries
         .map(|entry| (text(&entry["key"]), text(&entry["value"])))

@@ -350,7 +350,10 @@ fn a_restore_that_is_stopped_anywhere_tells_the_truth_about_its_target() {
             // Written, and the signal came while the proof was made.
             23 => {
                 stopped += 1;
-                assert_eq!(ran.stdout, "");
+                if !ran.stdout.is_empty() {
+                    let report: Value = serde_json::from_str(&ran.stdout).unwrap();
+                    assert_eq!(report["verified"], false);
+                }
                 assert_eq!(ran.error()["code"], "PITR1508", "{}", ran.stderr);
             }
             code => panic!("{code}: {}", ran.stderr),

@@ -98,8 +98,11 @@ fn a_sidecar_that_leaves_while_its_task_is_stopped_has_nothing_to_wait_for() {
         cluster.wait_checkpoint(client.now());
         client.write(&load(1));
         for verb in verbs {
-            let ran = cluster.run(&["log", verb, "--task-name", "t", "--json"]);
-            ran.json();
+            let mut args = vec!["log", verb, "--task-name", "t", "--json"];
+            if *verb == "stop" {
+                args.extend(["--wait", "0s"]);
+            }
+            cluster.run(&args).json();
         }
         let asked = Instant::now();
         sidecar.stop();

@@ -202,7 +202,7 @@ fn a_kms_task_is_changed_only_while_no_tikv_has_it_loaded() {
         "--master-key",
         &other_keys,
     ];
-    for change in [&["pause"][..], &["stop"], &renewal] {
+    for change in [&["pause"][..], &["stop", "--wait", "0s"], &renewal] {
         log(&cluster, change).fails_with(11, &["PITR1107", "Restart the TiKVs"]);
     }
     assert_eq!(cluster.log_status()["tasks"][0]["status"], "NORMAL");

@@ -73,7 +73,7 @@ class StarvedLog(unittest.TestCase):
         keys = [account(number) for number in range(ACCOUNTS)]
         TxnClient(self.fleet.pd).begin().put_together(keys, [b"%d" % BALANCE] * ACCOUNTS)
         for key in keys[ACCOUNTS // REGIONS :: ACCOUNTS // REGIONS]:
-            wait_until("the region is split", LIMIT, lambda key=key: self.split_at(key))  # type: ignore[misc]
+            wait_until("the region is split", LIMIT, lambda key=key: self.split_at(key))
         wait_until("every store leads a region", LIMIT, self.spread_leaders)
 
         command = "serve", "-u", self.fleet.pd, "-s", f"local://{self.archive}", "--retention", "7d"

@@ -290,6 +290,11 @@ impl World {
         {
             return true;
         }
+        // A short unproven tail is given up.
+        let tail = oracle.blind.last().filter(|times| times.up_to == Ts::MAX);
+        if Some(at) < latest && tail.is_some_and(|times| times.after == at) {
+            return true;
+        }
         // An older checkpoint looks like a log whose other stores have not flushed yet.
         let is_believed = question
             .wrong_checkpoint

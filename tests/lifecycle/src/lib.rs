@@ -148,6 +148,18 @@ pub enum Bug {
 /// Runs a sequence, and then checks that the archive recovers from all that happened to it. After a violation, the archive and its copy
 /// are written below the directory `PITR_LIFECYCLE_EXPORT`, if that is set.
 pub fn run(sequence: &Sequence, bug: Option<Bug>) -> Result<Counts, Violation> {
+    /// That of a main thread. The futures of an unoptimized build exceed the default of a test thread.
+    const STACK_BYTES: usize = 8 << 20;
+
+    std::thread::scope(|scope| {
+        let thread = std::thread::Builder::new().stack_size(STACK_BYTES);
+        let running = thread.spawn_scoped(scope, || run_steps(sequence, bug));
+        let ended = running.unwrap().join();
+        ended.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+    })
+}
+
+fn run_steps(sequence: &Sequence, bug: Option<Bug>) -> Result<Counts, Violation> {
     let mut world = World::with_bug(sequence.setup, bug);
     let ended = world.run(&sequence.steps).and_then(|()| world.recover());
     ended

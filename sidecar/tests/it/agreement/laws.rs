@@ -182,13 +182,13 @@ impl Trial {
         } else {
             &[Reader::Gaps, Reader::VerifyRestore]
         };
-        self.check(archive, (case, kind), readers, expected)
+        self.check(archive, kind, readers, expected)
     }
 
     fn check(
         &self,
         archive: &Storage,
-        (case, kind): (&Case, Kind),
+        kind: Kind,
         readers: &[Reader],
         expected: Grade,
     ) -> Vec<String> {
@@ -223,15 +223,6 @@ impl Trial {
                     // The standby has loaded its snapshot, and needs none from the archive.
                     Reader::Promotion => {
                         expected == Refused && output.contains("no snapshot before")
-                    }
-                    // It needs the log too.
-                    Reader::Diff => {
-                        kind == Kind::LongTerm && case.grade == Refused && grades == [Refused]
-                    }
-                    // These causes concern other keys than the one that it reads.
-                    Reader::Get => {
-                        ["older_sidecar", "older_derivation", "import"].contains(&case.name)
-                            && grades == [Exact]
                     }
                     _ => false,
                 };

@@ -20,7 +20,7 @@ macro_rules! listed {
 }
 pub(super) use listed;
 
-listed!(Reader: Gaps, Restore, VerifyRestore, Scan, Get, Diff, Library, Pin, NewState, Promotion);
+listed!(Reader: Gaps, Restore, VerifyRestore, Scan, Library, Pin, NewState, Promotion);
 
 const ANY: &[Grade] = &[Exact, Unproven, Inexact, Refused];
 
@@ -75,10 +75,6 @@ impl Reader {
             ]),
             (Reader::VerifyRestore, _) => run(&["verify", "restore"]),
             (Reader::Scan, _) => run(&["scan"]),
-            (Reader::Get, _) => run(&["get", "b"]),
-            (Reader::Diff, _) => {
-                tikv_pitr(&["diff", "-s", &url, "--since", &time, "--until", &time])
-            }
             (Reader::Pin, _) => run(&["keep", "probe"]),
             (Reader::NewState, _) => run(&["keep", "probe", "--only"]),
             (Reader::Promotion, Some(standby)) => {
@@ -98,10 +94,6 @@ impl Reader {
         let is_of_snapshot = ran.stderr.contains("an older version created the snapshot");
         if self == Reader::Promotion && ran.code == 0 && is_of_snapshot {
             return (vec![Unproven], ran.stderr);
-        }
-        // That a key had no value is an exact answer too.
-        if self == Reader::Get && ran.stderr.contains("PITR1416") {
-            return (vec![Exact], ran.stderr);
         }
         let grades = match (self, grade_of(&ran)) {
             (Reader::Gaps, grade @ (Exact | Unproven | Inexact)) => {

@@ -31,7 +31,8 @@ fn a_blind_interval_is_unproven_until_a_snapshot_follows_its_end() {
     ];
 
     for counts in run_with_both_writers(&steps.concat()) {
-        assert!(counts.warned >= 3, "{counts}");
+        // The first restore gives up the short unproven tail instead.
+        assert!(counts.warned >= 2, "{counts}");
     }
 }
 

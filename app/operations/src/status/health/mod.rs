@@ -142,8 +142,10 @@ fn assess_archive<'a>(task: &'a TaskFacts<'a>, causes: &mut Vec<Cause<'a>>) {
         (_, None) => window.latest().is_none().then_some(Cause::CheckpointLost),
     });
     causes.extend(archive.difference.as_deref().map(Cause::Difference));
-    let failed = archive.verifications.iter();
-    let failed = failed.filter(|run| run.outcome == Outcome::Failed);
+    let failed = archive
+        .verifications
+        .iter()
+        .filter(|run| run.outcome == Outcome::Failed);
     causes.extend(failed.map(|run| {
         if window.newest_snapshot() > Some(run.at.ts()) {
             Cause::EarlierVerificationFailed(run)
