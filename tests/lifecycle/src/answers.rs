@@ -292,7 +292,8 @@ impl World {
         }
         // A short unproven tail is given up.
         let tail = oracle.blind.last().filter(|times| times.up_to == Ts::MAX);
-        if Some(at) < latest && tail.is_some_and(|times| times.after == at) {
+        let is_last_proven = |after: Ts| at == after || (at > after && is_snapshot);
+        if Some(at) < latest && tail.is_some_and(|times| is_last_proven(times.after)) {
             return true;
         }
         // An older checkpoint looks like a log whose other stores have not flushed yet.
