@@ -141,7 +141,8 @@ class LoggedVolume:
 
     def command(self, *args: object) -> list[str | bytes]:
         """Only the cluster knows the present, because its clock is ahead of that of the machine."""
-        words = "env", f"TIKV_PITR_PD={self.cluster.pd}", TARGET / "tikv-pitr", *args, "-s", self.archive, *(("--juicefs", JUICEFS) if "recover" in args else ())
+        client = ("--juicefs", JUICEFS) if "recover" in args else ()
+        words = "env", f"TIKV_PITR_PD={self.cluster.pd}", TARGET / "tikv-pitr", *args, "-s", self.archive, *client
         return [word if isinstance(word, bytes) else str(word) for word in words]
 
     def run(self, *args: object, ends: tuple[int, ...] = (0,)) -> subprocess.CompletedProcess[str]:

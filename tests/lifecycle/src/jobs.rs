@@ -180,8 +180,11 @@ impl World {
 
     fn has_lost(&self, finding: &Finding) -> bool {
         self.model.oracle.bypasses.iter().any(|(bypass, times)| {
+            let key = bypass.keys()[0];
+            // The findings of an encrypted archive must not show more of a key than its first byte.
+            let start = if self.keys.is_empty() { key } else { &key[..1] };
             matches!(bypass, Bypass::LostTransaction(_))
-                && finding.start == bypass.keys()[0]
+                && finding.start == start
                 && finding.from <= times.up_to
                 && times.after < finding.to
         })
