@@ -15,7 +15,7 @@ use pitr_rows::value::Value;
 
 use crate::table::decoding_failure;
 
-/// What the user has to know afterwards.
+/// Tells the user that TTL jobs and GC are off.
 pub const NOTICE: &str = "TiDB's TTL jobs and GC are turned off, so that they delete nothing before you have checked the data. Turn them on with \
                           `SET GLOBAL tidb_ttl_job_enable = ON; SET GLOBAL tidb_gc_enable = ON`";
 
@@ -37,16 +37,16 @@ const GC: Switch = Switch {
     off: "false",
 };
 
-/// What the catalog says about the switches.
+/// The parts of TiDB's catalog that locate the two switches.
 #[derive(Default)]
 struct SystemTables {
-    /// Those of the two tables that exist.
+    /// The system tables with a switch that exist in this cluster.
     tables: Vec<Table>,
     /// Whether any table has an enabled TTL.
     has_ttl: bool,
 }
 
-/// Turns both off, except for one that the user has set since `restored`. Returns false if the cluster has no system tables of TiDB.
+/// Turns off TTL jobs and GC, except for a switch that the user has set since `restored`. Returns false if the cluster has no system tables of TiDB.
 pub async fn turn_off_deletions(cluster: &Cluster, restored: Ts) -> Result<bool, Failure> {
     let turning_off = async {
         let system = SystemTables::read(cluster).await?;

@@ -65,7 +65,7 @@ impl SpanMap {
         }
     }
 
-    /// PD holds this checkpoint.
+    /// Records the checkpoint that PD holds.
     pub fn raise_floor(&mut self, checkpoint: Ts) {
         self.floor = self.floor.max(checkpoint);
     }
@@ -181,12 +181,12 @@ impl SpanMap {
     }
 }
 
-/// What is known of the keys between two bounds.
+/// The reports for the keys between two bounds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Step {
     /// The highest report.
     reported: Ts,
-    /// The highest report below that.
+    /// The second-highest report, which the highest one confirms.
     confirmed: Ts,
 }
 

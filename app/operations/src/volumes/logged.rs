@@ -20,7 +20,7 @@ use tokio::time::timeout;
 use super::{LogReach, logs, metadata_only, reach_of};
 use crate::log::status::TaskReport;
 
-/// Buckets that are asked at a time.
+/// The number of buckets that are queried concurrently.
 const BUCKETS_AT_A_TIME: usize = 16;
 /// How long `status` waits for all volumes. It exceeds the limits of the search and of one bucket together.
 const STATUS_LIMIT: Duration = Duration::from_secs(20);
@@ -29,9 +29,9 @@ const STATUS_LIMIT: Duration = Duration::from_secs(20);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Role {
-    /// It deletes its own contents, so its trash or its bucket must retain them.
+    /// The volume deletes its own contents, so its trash or its bucket must retain them.
     Owner,
-    /// The same, but the user has chosen to protect only its metadata.
+    /// The volume deletes its own contents, and the user has chosen to protect only its metadata.
     MetadataOnly,
     /// It is a restored copy, and the original deletes the contents.
     Copy,
