@@ -1,7 +1,7 @@
 //! Records the losses in the log that a reader finds, so that monitoring stops offering the times that need those objects.
 
 use pitr_archive::Damage;
-use pitr_archive::inventory::gaps::{last_dependent_commit, oldest_record};
+use pitr_archive::inventory::gaps::{last_dependent_commit, oldest_record, unaffected_until};
 use pitr_archive::open::MetaNames;
 use pitr_archive::verdict::Judgement;
 use pitr_failure::{Code, Failure};
@@ -57,7 +57,7 @@ impl Timeline {
             // Joined with an interval that has expired, this one would cover the intact log in between.
             && up_to > self.info().log_min().get()
         {
-            let after = after.min(oldest_record(object).prev().get());
+            let after = after.min(unaffected_until(object).get());
             check.damaged_time = Some((after, up_to.max(log_until.get())));
             return last_proof::replace(self.storage(), &check).await;
         }

@@ -250,7 +250,7 @@ pub(super) fn of_seals(archive: &Archive, check: &LastCheck) -> Vec<Gap> {
 pub(super) fn of_damage(damage: &[DamagedObject], check: &LastCheck) -> Vec<Gap> {
     let of_log = damage.iter().filter(|object| !object.log_until.is_zero());
     let mut times: Vec<_> = of_log
-        .map(|object| (oldest_record(&object.object).prev(), object.log_until))
+        .map(|object| (unaffected_until(&object.object), object.log_until))
         .collect();
     if times.is_empty() || damage.len() >= MAX_DAMAGED_OBJECTS {
         times.extend(check.damaged_interval().map(interval));
@@ -279,6 +279,17 @@ pub fn last_dependent_commit(object: &str, metas: &[MetaName]) -> Option<Ts> {
             .map(|name| name.max_ts)
             .fold(newest_record, Ts::max),
     )
+}
+
+/// Returns the last time that a restore reaches without reading a log file or a meta.
+pub fn unaffected_until(object: &str) -> Ts {
+    let oldest = oldest_record(object);
+    // A plan reads a meta from the start of its oldest transaction on.
+    let first_read = match MetaName::parse(object) {
+        Ok(name) if !name.min_begin_ts.is_zero() => name.min_begin_ts.min(oldest),
+        _ => oldest,
+    };
+    first_read.prev()
 }
 
 /// Returns the oldest record of a log file or a meta; zero if its name does not show it.

@@ -35,6 +35,8 @@ struct OpenTransaction {
 pub(crate) struct Unflushed {
     records: Vec<KvRecord>,
     open_transaction: Option<OpenTransaction>,
+    /// The value of a commit in `records` that an earlier flush has stored. The initial scan of a new writer reads it again.
+    flushed_value: Option<KvRecord>,
     /// The objects of the last flush, if it has the value of a commit in `records`.
     objects_with_values: Vec<String>,
     /// The time of a snapshot whose process was killed.
@@ -115,6 +117,10 @@ impl World {
             self.process.clone(),
             EncodedRange::of_user_keys(&[ranges::everything()]),
         );
+        let flushed_value = self.unflushed.flushed_value.take();
+        if self.writer.is_none() {
+            self.unflushed.records.extend(flushed_value);
+        }
         let flushing = async {
             let mut writer = match self.writer.take() {
                 Some(writer) => writer,
@@ -142,6 +148,7 @@ impl World {
         }
         self.unflushed.records.clear();
         self.checkpoint = resolved.max(self.checkpoint);
+        self.unflushed.flushed_value = self.open_value();
         if let Some(open) = self.unflushed.open_transaction.take() {
             let commit = self.tick();
             self.unflushed
