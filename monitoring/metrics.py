@@ -35,6 +35,7 @@ SECTIONS = {
             "`summaries` (summarizing snapshots for restores), `br_backups` (listing the full backups of BR), `completeness` (checking for gaps), "
             "`audit` (comparing the log with the cluster), `long_term` (verifying the long-term states), "
             "`rotation` (checking the daily share of the keys), `log_read_back` and `read_back` (reading new and old files back), "
+            "`hidden_commits` (searching for commits that sidecars do not receive), "
             "`versions` (checking the versions of the stores)",
         ),
         Metric(

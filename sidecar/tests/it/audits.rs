@@ -8,6 +8,7 @@ use pitr_cluster::kv::KvClient;
 use pitr_format::catalog::CATALOG_DIR;
 use pitr_format::key::append_encoded;
 use pitr_format::{Ts, tidb_keys};
+use pitr_foundation::time;
 use serde_json::Value;
 
 use crate::command::{Ran, tikv_pitr};
@@ -32,8 +33,15 @@ impl Protected {
         Self::start_after(settings, |_| ())
     }
 
-    /// `prepare` writes more keys before the log starts.
+    /// Only the audit finds the hidden writes here. `prepare` writes more keys before the log starts.
     fn start_after(settings: &str, prepare: impl FnOnce(&Client)) -> Self {
+        Self::start_with(
+            &format!("unlogged-check-interval = \"0s\"\n{settings}"),
+            prepare,
+        )
+    }
+
+    fn start_with(settings: &str, prepare: impl FnOnce(&Client)) -> Self {
         let delay_ms = Arc::new(AtomicU64::new(100 * 24 * 60 * MINUTE_MS));
         let cluster = Cluster::start_with(|config| config.clock_delay_ms = delay_ms.clone());
         let (client, mut hidden) = (Client::of(&cluster), Client::of(&cluster));
@@ -81,9 +89,38 @@ impl Protected {
     }
 
     fn verify(&self, at: Ts) -> Ran {
-        let (at, url) = (at.to_string(), self.archive.url());
+        let at = time::argument(at);
+        let url = self.archive.url();
         tikv_pitr(&["verify", "restore", "--json", "--at", &at, "-s", &url])
     }
+}
+
+#[test]
+fn hidden_commits_are_found_without_a_snapshot() {
+    let scene = Protected::start_with("", |_| ());
+    // Sidecars poll this key.
+    scene.hidden.put(b"r", b"polled");
+    scene.client.put(b"a0", b"logged");
+    let before = scene.client.now();
+    scene.hidden.put(b"a0", b"hidden");
+    scene.hidden.delete(b"a7");
+    let lost = scene.client.now();
+    // No comparison of states would show the first of them after this.
+    scene.client.put(b"a0", b"logged again");
+
+    scene.wait_for("the commits are found", |task| {
+        task["difference"].to_string().contains("txn_source")
+    });
+    scene.verify(lost).fails_with(23, &["differ"]);
+    scene.verify(before).json();
+
+    scene.wait_for("a snapshot follows", |task| {
+        task["snapshots"][1].is_object()
+    });
+    let now = scene.client.now();
+    scene.cluster.wait_checkpoint(now);
+    scene.verify(now).json();
+    scene.sidecar.stop();
 }
 
 #[test]
@@ -268,7 +305,7 @@ fn without_snapshots_of_the_cluster_its_keys_are_compared_within_eight_days() {
 
 #[test]
 fn a_range_delete_after_the_compared_time_leaves_that_time_restorable() {
-    let scene = Protected::start("unlogged-check-interval = \"0s\"\n");
+    let scene = Protected::start("");
     scene.client.put(b"logged", b"1");
     let before = scene.client.now();
     scene.cluster.wait_checkpoint(scene.client.now());

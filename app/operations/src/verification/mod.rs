@@ -14,6 +14,7 @@ pub mod audit_pin;
 pub mod data;
 pub mod difference;
 pub mod differing_keys;
+pub mod hidden_commits;
 pub mod key_check;
 mod live_cluster;
 pub mod lost_meta;

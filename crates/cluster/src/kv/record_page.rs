@@ -29,6 +29,11 @@ pub(super) struct WriteRecords<'a> {
 }
 
 impl WriteRecords<'_> {
+    /// The key at which the next page begins; `None` after the last page.
+    pub fn next_key(&self) -> Option<&Bytes> {
+        self.next.as_ref().map(|(key, _)| key)
+    }
+
     pub async fn next(&mut self) -> Result<Option<Vec<KvPair>>, KvError> {
         let Some((key, from)) = self.next.take() else {
             return Ok(None);

@@ -31,11 +31,12 @@ use pitr_authority::process::host_name;
 use pitr_budget::MemoryBudget;
 use pitr_capture::OpenStorage;
 use pitr_cluster::tasks::Task;
+use pitr_foundation::Source;
 use pitr_foundation::cluster::Cluster;
 use pitr_jobs::{
-    Audit, BrBackups, Completeness, DerivedSnapshots, Flushes, Index, KeyRingJob, LogSorting,
-    ReadBack, RetentionJob, Rotation, Snapshots, StateVerifications, Summaries, Verifications,
-    VolumeSorting,
+    Audit, BrBackups, Completeness, DerivedSnapshots, Flushes, HiddenCommits, Index, KeyRingJob,
+    LogSorting, ReadBack, RetentionJob, Rotation, Snapshots, StateVerifications, Summaries,
+    Verifications, VolumeSorting,
 };
 use pitr_operations::log::compact;
 use pitr_operations::log::job_reports::JobSettings;
@@ -160,6 +161,8 @@ impl JobRunner {
             )
             .with_snapshot_interval(config.snapshot_interval_of(task))
         });
+        let misses_commits =
+            config.source == Source::Cdc && !config.unlogged_check_interval.get().is_zero();
         // Without `storage.url`, a scheduled `log truncate` may create them, as it does under the operator.
         let state_verifications =
             (retention.is_some() || checks_gaps || !is_protected).then(StateVerifications::new);
@@ -187,6 +190,10 @@ impl JobRunner {
             host.repeat(Upkeep::Retention, retention),
             missing,
             host.repeat(Upkeep::Audit, audit),
+            host.repeat(
+                Upkeep::HiddenCommits,
+                misses_commits.then(HiddenCommits::default)
+            ),
             host.repeat(Upkeep::Verification, verifications),
             host.repeat(Upkeep::Rotation, checks.map(Rotation::new)),
             host.repeat(Upkeep::LogReadBack, checks.map(ReadBack::of_new_log)),

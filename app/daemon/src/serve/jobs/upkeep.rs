@@ -26,6 +26,8 @@ pub(super) enum Upkeep {
     Copy,
     /// The comparison of the log with the cluster.
     Audit,
+    /// The search for commits that the change stream omits.
+    HiddenCommits,
     /// Test restores.
     Verification,
     /// The daily check of a share of the keys.
@@ -78,6 +80,7 @@ impl Upkeep {
             Upkeep::Retention => ("retention", DATA_LIMIT),
             Upkeep::Copy => ("copy", DATA_LIMIT),
             Upkeep::Audit => (AUDIT_JOB, audit_pin::LIFETIME),
+            Upkeep::HiddenCommits => ("hidden_commits", METADATA_LIMIT),
             Upkeep::Verification => (VERIFICATION_JOB, DATA_LIMIT),
             Upkeep::Rotation => ("rotation", SHARED_LIMIT),
             Upkeep::LogReadBack => ("log_read_back", DATA_LIMIT),
