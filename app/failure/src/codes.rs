@@ -165,7 +165,7 @@ codes! {
         title: "The task is unsafe on this TiKV version",
         cause: "Some TiKV versions can abort while a sidecar captures changes. TiKV's own log backup ignores an encryption key in older versions, and can abort with a KMS key in newer ones. Older versions also ignore some credentials of a storage. The message then names the alternatives. docs/tikv-versions.md lists the versions.",
         effect: "Nothing was changed.",
-        action: "Upgrade TiKV to 8.5.6 or later (7.5.6 or later in the 7.5 series). Or let TiKV write the log: set `log-backup.enable = true` in TiKV, and run `serve` without `store-address` and `store-id`. To start anyway, for example with a build of TiKV's main branch, which has the fix but reports 9.0.0-beta.2, add `--allow-unsafe-version` to `log start`, or to every `serve`. A snapshot with credentials that TiKV ignores needs other credentials."
+        action: "Upgrade TiKV to 8.5.6 or later. Or let TiKV write the log: set `log-backup.enable = true` in TiKV, and run `serve` without `store-address` and `store-id`. To start anyway, for example with a build of TiKV's main branch, which has the fix but reports 9.0.0-beta.2, add `--allow-unsafe-version` to `log start`, or to every `serve`. A snapshot with credentials that TiKV ignores needs other credentials."
     }
     ClockBehind = 1108 => TryAgain {
         title: "PD's clock is behind the checkpoint",

@@ -108,7 +108,9 @@ mod tests {
     #[test]
     fn only_the_versions_that_can_abort_are_refused() {
         for version in [
-            "7.5.5",
+            "7.5.0",
+            "8.1.2",
+            "8.5.5",
             "7.5.5-20250124-500c21a",
             "8.4.0",
             "8.5.0",
@@ -126,11 +128,6 @@ mod tests {
             assert!(failure.place.contains("store 2") && !failure.place.contains("store 1"));
         }
         for version in [
-            "7.5.4",
-            "7.5.6",
-            "8.1.2",
-            "8.3.0",
-            "8.5.4",
             "8.5.6",
             "9.0.0",
             "9.1.0-beta.1",

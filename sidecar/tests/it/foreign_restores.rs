@@ -69,7 +69,7 @@ fn the_log_of_a_tikv_that_a_restore_by_br_would_end_is_paused_until_that_is_over
     let (all, volume) = (Storage::new(), Storage::new());
     let client = Client::of(&cluster);
     cluster
-        .log_start_with(&all.url(), &["--range", "62:"])
+        .log_start_with(&all.url(), &["--range", "62:", "--allow-unsafe-version"])
         .json();
     let url = volume.url();
     let start = [
@@ -82,7 +82,13 @@ fn the_log_of_a_tikv_that_a_restore_by_br_would_end_is_paused_until_that_is_over
         "--json",
     ];
     cluster
-        .run(&[&start[..], &["--prefix", "Volume"]].concat())
+        .run(
+            &[
+                &start[..],
+                &["--prefix", "Volume", "--allow-unsafe-version"],
+            ]
+            .concat(),
+        )
         .json();
     let sidecar = Sidecar::start(&cluster);
     client.write(&load(1));

@@ -21,7 +21,7 @@ fn checked_stores(cluster: &Cluster) -> String {
 
 #[test]
 fn a_tikv_that_can_abort_needs_a_flag_and_its_log_goes_on_with_a_warning() {
-    for version in ["7.5.5", "8.4.0", "8.5.2", "9.0.0-beta.2"] {
+    for version in ["7.5.7", "8.4.0", "8.5.5", "9.0.0-beta.2"] {
         let (cluster, archive) = (cluster_of(version), Storage::new());
         let refused = cluster.log_start(&archive.url());
         refused.fails_with(11, &["PITR1107", version]);

@@ -85,7 +85,10 @@ fn a_new_task_with_an_unsafe_key_is_refused_before_anything_is_written() {
         // TiKV also loads a task that is meant for sidecars.
         for source in ["builtin", "cdc"] {
             let refused = cluster.log_start_with(&url, &[flags, &["--source", source]].concat());
-            refused.fails_with(11, &["PITR1107", version, harm, "sidecars", ALLOW]);
+            // Sidecars can abort the older versions, which is reported first.
+            let is_too_old = source == "cdc" && version != "8.5.7";
+            let harm = if is_too_old { "abort" } else { harm };
+            refused.fails_with(11, &["PITR1107", version, harm, ALLOW]);
         }
         assert_eq!(files_below(archive.dir()), Vec::<PathBuf>::new());
         let started = start_into(&cluster, &url, &[flags, &[ALLOW]].concat());
@@ -98,7 +101,6 @@ fn the_recommended_alternatives_are_accepted() {
     let (file, kms) = (KeyFile::new(1), Emulator::start());
     for (version, page, key) in [
         ("8.4.0", BACKS_UP, file.url()),
-        ("7.5.7", OWN_LOG_OFF, file.url()),
         ("8.5.7", OWN_LOG_OFF, kms.aws("right")),
         ("8.5.7", OWN_LOG_OFF, kms.google("right")),
     ] {

@@ -47,18 +47,17 @@ pub static NO_CHANGE_STREAM: Limitation = Limitation {
     source: "`cdc/src/service.rs` has the multiplexed stream from 7.3.0 on; versions before 7.5.0 were not examined",
 };
 
-/// Ordinary transactions can break assertions about tracked locks.
+/// Ordinary transactions can break assertions about tracked locks, and a stale lock breaks one in the initial scan.
 pub static CAPTURE_ABORTS: Limitation = Limitation {
     name: "capture_aborts",
     versions: &[
-        Between((7, 5, 5), (7, 5, 5)),
-        Between((8, 4, 0), (8, 5, 3)),
+        Between((7, 5, 0), (8, 5, 5)),
         Prerelease((9, 0, 0), "alpha"),
         Prerelease((9, 0, 0), "beta"),
     ],
     what: "this TiKV can abort while its changes are captured",
     handling: "Refuses a new task of sidecars (`PITR1107`), and reports a running one.",
-    source: "`cdc/src/delegate.rs`; issues 18142, 18498 and 19083",
+    source: "`cdc/src/delegate.rs` and `seek_for_valid_write`; issues 18142, 18498, 19083 and 19404",
 };
 
 /// The task is accepted without an error.

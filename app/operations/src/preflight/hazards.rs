@@ -136,9 +136,7 @@ fn alternatives(limitation: &Limitation) -> String {
     if *limitation == KMS_ABORTS {
         return format!("Use a key file (`--master-key local:///FILE`), or {USE_SIDECARS}");
     }
-    format!(
-        "Upgrade TiKV to 8.5 and use a key file, or {USE_SIDECARS}, or use the bucket's server-side encryption instead of a key"
-    )
+    "Upgrade TiKV to 8.5 and use a key file, or use the bucket's server-side encryption instead of a key".to_owned()
 }
 
 /// The limitations of TiKV's own log backup that matter with this key.
