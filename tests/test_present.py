@@ -85,6 +85,27 @@ class Present(unittest.TestCase):
             warning = self.run_command("keep", name, *flags).stderr
             self.assertIn(f"the archive ends at {self.pins()[name]}", warning)
 
+    def test_stopping_the_log_or_its_sidecar_loses_no_commit(self) -> None:
+        self.start(Cluster(self.place, "source"))
+        self.flush()
+        commit(self.client, {b"before SIGTERM": b"value"})
+        self.sidecar.stop()
+        self.assertEqual(self.count_keys("latest"), 1)
+
+        self.sidecar.start()
+        commit(self.client, {b"before the stop": b"value"})
+        committed = self.client.now()
+        stopped = json.loads(self.place.tikv_pitr("log", "stop", "--task-name", "demo", *self.pd, "--json"))
+        self.assertGreaterEqual(stopped["checkpoint"]["tso"], committed)
+        self.assertEqual(self.count_keys("latest"), 2)
+
+    def test_a_flush_ends_with_the_verdict_of_its_time(self) -> None:
+        self.start(Cluster(self.place, "source"))
+        commit(self.client, {b"key": b"value"})
+        self.flush()
+        self.client.call("KvDeleteRange", b"key", start_key=b"key", end_key=b"kez")
+        self.place.tikv_pitr("log", "flush", *self.pd, ends=(23,))
+
     def test_a_restart_of_serve_does_not_end_the_log(self) -> None:
         self.start(Cluster(self.place, "source"))
         self.flush()

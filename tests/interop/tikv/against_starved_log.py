@@ -8,6 +8,7 @@ import os
 import pathlib
 import random
 import shutil
+import signal
 import tempfile
 import threading
 import time
@@ -16,9 +17,12 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 
 from harness.import_client import encode_key
+from harness.parts import Cluster
+from harness.polling import read_all
+from harness.standby import Standby
 from harness.starvation import OWN_LOG_THREADS, starved
 from harness.txn_client import TxnClient
-from harness.workplace import TARGET, Workplace, wait_until
+from harness.workplace import TARGET, Workplace, end, say, wait_until
 from interop.launchers.programs import program
 from interop.launchers.tikv_stores import TikvFleet, server
 
@@ -77,7 +81,8 @@ class StarvedLog(unittest.TestCase):
         wait_until("every store leads a region", LIMIT, self.spread_leaders)
 
         command = "serve", "-u", self.fleet.pd, "-s", f"local://{self.archive}", "--retention", "7d"
-        self.place.spawn("serve", TARGET / "tikv-pitr", *command, "--status-addr=127.0.0.1:0", "--set=log-backup.max-flush-interval=2s")
+        flags = "--status-addr=127.0.0.1:0", "--set=log-backup.max-flush-interval=2s"
+        self.serve = self.place.spawn("serve", TARGET / "tikv-pitr", *command, *flags)
         wait_until("the log has passed its snapshot", LIMIT, self.is_restorable)
 
     def split_at(self, key: bytes) -> bool:
@@ -131,8 +136,10 @@ class StarvedLog(unittest.TestCase):
         count = int(os.environ.get("PITR_FROZEN_ARCHIVES", "30"))
         frozen = self.place.path("frozen")
         states = []
+        standby = Standby(self.place, Cluster(self.place, "standby").start(), f"local://{self.archive}")
+        standby.follow()
         with self.transfers(), starved(self.fleet.servers[0].process.pid, OWN_LOG_THREADS, random.Random(1)):
-            for _ in range(count):
+            for number in range(count):
                 before = self.checkpoint()
                 deadline = time.monotonic() + LIMIT
                 # The next flush completes a checkpoint that was premature, so the copy must not wait.
@@ -142,8 +149,15 @@ class StarvedLog(unittest.TestCase):
                 self.freeze(frozen)
                 states.append(self.balances(frozen))
                 shutil.rmtree(frozen)
+                say(f"archive {number}: total {sum(states[-1])}")
+            # Nothing completes the last checkpoint, as if the cluster were lost.
+            end(self.serve, signal.SIGKILL)
+
+        self.assertTrue(standby.promote()["verified"])
+        promoted = TxnClient(standby.cluster.pd)
+        states.append([int(value) for value in read_all(promoted, promoted.now()).values()])
 
         wrong = [state for state in states if (len(state), sum(state)) != (ACCOUNTS, ACCOUNTS * BALANCE)]
-        print(f"  {len(wrong)} of {count} archives have a wrong total", flush=True)
+        print(f"  {len(wrong)} of {count} archives and one standby have a wrong total", flush=True)
         self.assertEqual(len(wrong), 0)
         self.assertNotEqual(states[0], states[-1])
