@@ -24,6 +24,7 @@ use axum::http::uri::Authority;
 use pitr_cluster::net::pd_address;
 use pitr_cluster::tasks::Task;
 use pitr_foundation::Source;
+use pitr_foundation::juicefs::MetadataUrls;
 use pitr_foundation::time::Schedule;
 use pitr_jobs::{ByNeed, Routine};
 use pitr_operations::log::flush_pace::DEFAULT_FLUSH_SECONDS;
@@ -143,7 +144,7 @@ pub struct Config {
     /// it is set, it is at most four intervals of requested flushes.
     pub lock_standstill: Span,
     /// How often the coordinator reads the metrics of the stores to detect range deletes and ingested files, which no log contains. It then
-    /// records the time and takes a snapshot; 0s: never.
+    /// records the time and takes a snapshot; 0s: never. That also ends the search for commits that sidecars do not receive.
     pub unlogged_check_interval: Span,
     /// How often the coordinator renews its claim on each archive, which keeps a copy of the cluster from writing there. A renewal permits
     /// writes for twice this time. If all processes fail at once, their successor waits four times this time.
@@ -486,6 +487,17 @@ pub fn read(path: &Path) -> Result<String, ConfigError> {
 }
 
 impl Config {
+    /// How the clients of JuiceFS reach the cluster.
+    pub(crate) fn metadata_urls(&self) -> MetadataUrls {
+        let security = &self.security;
+        let certificates = [&security.ca_path, &security.cert_path, &security.key_path];
+        let parameters = ["ca", "cert", "key"]
+            .into_iter()
+            .zip(certificates)
+            .filter_map(|(name, file)| Some((name, file.as_ref()?.display().to_string())));
+        MetadataUrls::new(&self.pd_endpoints, parameters.collect())
+    }
+
     /// The requirements of a log that this configuration accepts as not met.
     pub fn exceptions(&self) -> Vec<Exception> {
         let unsafe_version = self

@@ -11,7 +11,7 @@ use pitr_failure::{Code, Failure, NextCommand, advice};
 use pitr_format::Ts;
 use pitr_foundation::cluster::Cluster;
 use pitr_foundation::ranges::{self, RawRange};
-use pitr_foundation::{juicefs, time};
+use pitr_foundation::time;
 use pitr_operations::log::notes::Note;
 use pitr_operations::log::rotated_credentials;
 use pitr_operations::log::start::{self, Request, Started};
@@ -249,12 +249,6 @@ fn warn_of_ranges(task: &str, logged: &[RawRange]) {
 }
 
 fn new_log(config: &Config, url: &StorageUrl) -> Result<Request, StepError> {
-    let security = &config.security;
-    let certificates = [&security.ca_path, &security.cert_path, &security.key_path];
-    let parameters = ["ca", "cert", "key"]
-        .into_iter()
-        .zip(certificates)
-        .filter_map(|(name, file)| Some((name, file.as_ref()?.display().to_string())));
     let clouds = storage::environment_of(&config.storage);
     Ok(Request {
         task: config
@@ -272,7 +266,7 @@ fn new_log(config: &Config, url: &StorageUrl) -> Result<Request, StepError> {
         take_over: false,
         same_history: false,
         sends_credentials: config.storage.send_credentials_to_tikv,
-        metadata_urls: juicefs::MetadataUrls::new(&config.pd_endpoints, parameters.collect()),
+        metadata_urls: config.metadata_urls(),
     })
 }
 

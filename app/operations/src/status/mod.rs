@@ -220,11 +220,8 @@ fn add_volume_faults(
 ) {
     match volumes {
         Ok(volumes) => {
-            for volume in volumes {
-                if let Some(warning) = &volume.warning {
-                    let reason = format!("JuiceFS volume {:?}: {warning}", volume.path);
-                    protection.add_fault(reason, volume.action(urls));
-                }
+            for fault in volumes.iter().filter_map(|volume| volume.fault(urls)) {
+                protection.add_fault(fault.reason, fault.action);
             }
         }
         Err(why) if protection.action().is_none() => protection.add_fault(

@@ -18,6 +18,7 @@ use super::copies::CopyStatus;
 use crate::log::job_reports::JobReports;
 use crate::log::long_term::LongTermStatus;
 use crate::retention::pinned::PinnedData;
+use crate::volumes::logged::VolumeFault;
 
 /// One task on this store.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -103,6 +104,9 @@ pub struct TaskStatus {
     /// When the last successful reading of `cluster` and `job_reports` began; until there is one, when the first attempt did.
     #[serde(skip)]
     pub cluster_read_at: Option<time::Shown>,
+    /// The first of its JuiceFS volumes that retains its contents too briefly, in the coordinator.
+    #[serde(skip)]
+    pub volume_fault: Option<VolumeFault>,
 }
 
 /// Regions of a task on this store.

@@ -75,7 +75,25 @@ pub struct LoggedVolume {
     retained_from: Ts,
 }
 
+/// A volume whose files would be restored without their contents.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct VolumeFault {
+    /// The volume, and for how long its contents are retained.
+    pub reason: String,
+    /// The ways to retain them.
+    pub action: Advice,
+}
+
 impl LoggedVolume {
+    /// Returns why it leaves the cluster unprotected, if it does.
+    pub fn fault(&self, urls: &MetadataUrls) -> Option<VolumeFault> {
+        let warning = self.warning.as_ref()?;
+        Some(VolumeFault {
+            reason: format!("JuiceFS volume {:?}: {warning}", self.path),
+            action: self.action(urls),
+        })
+    }
+
     /// Returns the ways to retain its contents.
     pub(crate) fn action(&self, urls: &MetadataUrls) -> Advice {
         let url = urls.of(&self.path);
@@ -152,7 +170,7 @@ impl fmt::Display for LoggedVolume {
 }
 
 /// Returns the volumes of the running tasks, or of the one that is `wanted`. The error is the reason why they are unknown.
-pub(crate) async fn of_tasks(
+pub async fn of_tasks(
     cluster: &Cluster,
     registered: &[Task],
     wanted: Option<&str>,

@@ -41,6 +41,8 @@ use crate::problem::Problem;
 const FINALIZER: &str = "tikv-pitr.io/stop-log";
 /// Annotation that lets an object go although its log cannot be stopped.
 const FORCE_DELETE: &str = "tikv-pitr.io/force-delete";
+/// How long a deletion waits for the last commits to reach the archive.
+const LAST_FLUSH_LIMIT: Duration = Duration::from_secs(30);
 /// How long PD keeps the history that a paused log needs.
 const PAUSE_TTL: Duration = Duration::from_secs(24 * 3600);
 
@@ -319,7 +321,19 @@ async fn delete(object: &ProtectedCluster, context: &Context) -> Result<Action, 
     }
     let certificates = read_secret(api, object.spec.cluster.tls_secret.as_deref()).await?;
     let stopped = match connect(object, context, &certificates).await {
-        Ok(cluster) => stop_log(&cluster, &task).await.map_err(Problem::from),
+        Ok(cluster) => {
+            // A log that is paused or broken must not block the deletion.
+            if let Ok((Some(location), _)) = read_storage(api, &object.spec.storage).await
+                && let Err(failure) = Box::pin(flush_log(&cluster, &location)).await
+            {
+                tracing::warn!(
+                    task,
+                    reason = failure.one_line(),
+                    "the archive lacks the changes after its last checkpoint"
+                );
+            }
+            stop_log(&cluster, &task).await.map_err(Problem::from)
+        }
         Err(problem) => Err(problem),
     };
     let uid = object.metadata.uid.as_deref().unwrap_or_default();
@@ -338,6 +352,16 @@ async fn delete(object: &ProtectedCluster, context: &Context) -> Result<Action, 
     }
     api.remove_finalizer(object, FINALIZER).await?;
     Ok(Action::await_change())
+}
+
+async fn flush_log(cluster: &Cluster, location: &Location) -> Result<(), Failure> {
+    let storage = location
+        .clouds
+        .open_existing(&pitr_storage::Location::parse(&location.url)?)?;
+    let now = cluster.now().await?;
+    log::flush::reach(cluster, &storage, now, LAST_FLUSH_LIMIT)
+        .await
+        .map(drop)
 }
 
 async fn stop_log(cluster: &Cluster, task: &str) -> Result<(), Failure> {

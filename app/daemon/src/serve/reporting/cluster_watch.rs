@@ -8,13 +8,15 @@ use pitr_foundation::time;
 use pitr_operations::status::cluster_findings::ClusterFindings;
 use tokio::time::sleep;
 
-use super::{BackgroundTask, Reports};
+use super::{BackgroundTask, Reports, volume_watch};
 use crate::config::Config;
 
 const MIN_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_INTERVAL: Duration = Duration::from_secs(10);
 /// How many stores with heartbeats the coordinator of a large cluster probes in each reading. The other processes rely on the heartbeats.
 const SAMPLED_STORES: usize = 1;
+/// The settings of volumes rarely change, and their check sends requests to their buckets.
+const READINGS_PER_VOLUME_CHECK: u32 = 30;
 
 /// Asks the cluster until the result is dropped.
 pub(in crate::serve) fn start(
@@ -24,10 +26,23 @@ pub(in crate::serve) fn start(
 ) -> BackgroundTask {
     let flush_interval = config.log_backup.flush_interval();
     let interval = flush_interval.clamp(MIN_INTERVAL, MAX_INTERVAL);
-    BackgroundTask::spawn(watch(cluster.clone(), reports.clone(), interval))
+    let cluster = cluster.clone();
+    let reports = reports.clone();
+    let urls = config.metadata_urls();
+    BackgroundTask::spawn(async move {
+        tokio::join!(
+            watch(&cluster, &reports, interval),
+            volume_watch::watch(
+                &cluster,
+                &reports,
+                urls,
+                READINGS_PER_VOLUME_CHECK * interval
+            ),
+        );
+    })
 }
 
-async fn watch(cluster: Cluster, reports: Reports, interval: Duration) {
+async fn watch(cluster: &Cluster, reports: &Reports, interval: Duration) {
     let mut probe = StoreProbe::default();
     loop {
         if reports.board.snapshot().tasks.is_empty() {
@@ -47,7 +62,7 @@ async fn watch(cluster: Cluster, reports: Reports, interval: Duration) {
         let coordinator = reports.board.snapshot().coordinator;
         let leads = coordinator.is_some_and(|own| own.leads);
         let sample = if leads { SAMPLED_STORES } else { 0 };
-        match ClusterFindings::read(&cluster, &mut probe, sample).await {
+        match ClusterFindings::read(cluster, &mut probe, sample).await {
             Ok(found) => {
                 for (task, findings, jobs) in found {
                     reports.board.task(&task, |status| {

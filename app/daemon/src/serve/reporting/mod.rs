@@ -6,6 +6,7 @@ pub(super) mod recovery_windows;
 pub(super) mod region_page;
 pub(super) mod task_reporter;
 pub(super) mod temp_disk;
+mod volume_watch;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -18,6 +18,7 @@ use crate::log::job_reports::{JobSettings, JobStatus};
 use crate::log::status::StoreError;
 use crate::preflight::hazards::Hazard;
 use crate::retention::pinned::PinnedData;
+use crate::volumes::logged::VolumeFault;
 
 /// The number of stores that a description names.
 const NAMED_STORES: usize = 3;
@@ -135,6 +136,8 @@ pub enum Cause<'a> {
     Pinned(&'a PinnedData),
     /// The task can crash a store or expose data.
     Unsafe(&'a Hazard),
+    /// The files of a JuiceFS volume would be restored without their contents.
+    VolumeContents(&'a VolumeFault),
 }
 
 impl Cause<'_> {
@@ -193,6 +196,7 @@ impl Cause<'_> {
             Cause::Conflict(_) => ("settings", Warning),
             Cause::Pinned(_) => ("pinned", Warning),
             Cause::Unsafe(_) => ("unsafe", Fault),
+            Cause::VolumeContents(_) => ("volume_contents", Fault),
         }
     }
 
@@ -212,6 +216,9 @@ impl Cause<'_> {
                 format_duration(Duration::from_secs(*seconds as u64))
             ),
             (Cause::Unsafe(_), _) => "the task can crash a store or expose data".to_owned(),
+            (Cause::VolumeContents(_), _) => {
+                "a JuiceFS volume retains its contents too briefly".to_owned()
+            }
             (Cause::SnapshotFails(_), _) => "no new snapshot can be taken".to_owned(),
             _ => self
                 .to_string()
@@ -331,6 +338,7 @@ impl Cause<'_> {
             Cause::OnlyBr => "restore SQL data with `br`, or wait for the next snapshot".into(),
             Cause::BrBackups(br) => br.action.as_ref().map(with_archive).unwrap_or_default(),
             Cause::Unsafe(hazard) => Advice::from(&*hazard.action),
+            Cause::VolumeContents(fault) => fault.action.clone(),
         }
     }
 }
@@ -460,6 +468,7 @@ impl fmt::Display for Cause<'_> {
             Cause::Conflict(what) => f.write_str(what),
             Cause::Pinned(pinned) => pinned.fmt(f),
             Cause::Unsafe(hazard) => f.write_str(&hazard.what),
+            Cause::VolumeContents(fault) => f.write_str(&fault.reason),
         }
     }
 }

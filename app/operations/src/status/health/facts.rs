@@ -13,6 +13,7 @@ use crate::log::status::{StoreError, TaskReport};
 use crate::preflight::hazards::Hazard;
 use crate::retention::pinned::PinnedData;
 use crate::status::sidecar_status::{SidecarStatus, TaskStatus};
+use crate::volumes::logged::VolumeFault;
 
 /// Everything that decides the health of a task.
 #[derive(Debug)]
@@ -24,6 +25,7 @@ pub struct TaskFacts<'a> {
     pub(super) lost_history: bool,
     pub(super) errors: &'a [StoreError],
     pub(super) hazards: &'a [Hazard],
+    pub(super) volume_fault: Option<&'a VolumeFault>,
     /// The state in the process that judges, if that is `serve`.
     pub(super) own_state: Option<&'a TaskState>,
     pub(super) loading: Duration,
@@ -58,6 +60,8 @@ impl<'a> TaskFacts<'a> {
             lost_history: task.lost_history,
             errors: &task.last_errors,
             hazards: &task.hazards,
+            // `status` reports the volumes of all tasks together.
+            volume_fault: None,
             own_state: None,
             loading: Duration::ZERO,
             next_attempt: None,
@@ -101,6 +105,7 @@ impl<'a> TaskFacts<'a> {
             lost_history: task.cluster.lost_history,
             errors: &task.cluster.errors,
             hazards: &task.cluster.hazards,
+            volume_fault: task.volume_fault.as_ref(),
             own_state: Some(&task.state),
             loading: Duration::from_secs(task.loading_seconds.unwrap_or_default()),
             next_attempt: task.next_attempt.as_deref(),

@@ -36,6 +36,7 @@ pub fn assess<'a>(task: &'a TaskFacts<'a>, lag_limit: Duration) -> Vec<Cause<'a>
     }
     assess_archive(task, &mut causes);
     causes.extend(task.hazards.iter().map(Cause::Unsafe));
+    causes.extend(task.volume_fault.map(Cause::VolumeContents));
     causes.sort_by_key(|cause| Reverse(cause.severity().min(Severity::Waiting)));
     causes
 }
