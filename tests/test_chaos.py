@@ -125,11 +125,6 @@ class Choices(unittest.TestCase):
             offers.add(*span)
         self.assertEqual({offers.pick(chance, [12, 14]) for _ in range(200)}, {12, 13, 14})
 
-    def test_a_time_that_looks_rounded_is_replaced_by_an_offered_neighbor(self) -> None:
-        offers = Offers()
-        offers.add(60, 70)
-        self.assertEqual([offers.unrounded(ts) for ts in (60, 62, 64, 70)], [61, 62, 65, 69])
-
     def test_a_seed_gives_every_fault_in_its_own_order_before_one_is_repeated(self) -> None:
         def first_cycle(seed: int) -> list[str]:
             return list(itertools.islice(itertools.chain.from_iterable(schedule.rounds(seed, list(FAULTS))), len(FAULTS)))

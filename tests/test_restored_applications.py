@@ -1,13 +1,16 @@
 """A restore leaves JuiceFS and TiDB in a state in which they lose nothing, and says which files have lost their contents."""
 
 import json
+import random
 import re
+import signal
 import subprocess
 import tarfile
+import urllib.request
 from typing import Any
 
 from harness.months import WithWorkplace
-from harness.parts import Cluster, Dav, Sidecar, Volume
+from harness.parts import Cluster, Dav, Sidecar, View, Volume
 from harness.polling import commit, read_all
 from harness.standby import Standby
 from harness.txn_client import TxnClient
@@ -85,6 +88,13 @@ class Volumes(WithWorkplace):
             if evidence == "bucket":
                 self.place.path("objects").rename(self.place.path("unreachable"))
 
+    def test_a_stopped_log_does_not_prove_contents(self) -> None:
+        self.place.tikv_pitr("log", "stop", "--task-name", "pitr", "-u", self.cluster.pd)
+        self.sidecar.stop()
+        self.place.path("objects").rename(self.place.path("unreachable"))
+        code, report = self.restore("target", self.before)
+        self.assertEqual((code, report["verified"]), (23, False))
+
     def test_a_promotion_names_the_files_without_contents_and_guards_the_others(self) -> None:
         standby = Standby(self.place, Cluster(self.place, "standby").start(), self.archive)
         standby.follow()
@@ -160,6 +170,46 @@ class Volumes(WithWorkplace):
         collected = run("env", "JFS_GC_SKIPPEDTIME=0", JUICEFS, "gc", "--delete", volume.url)
         self.assertIn("invalid key", collected.stderr)
         self.assertEqual(self.objects(), objects)
+
+    def test_an_interrupted_restore_deletes_nothing_and_resumes(self) -> None:
+        chance = random.Random(1)
+        for batch in range(30):
+            # They sort behind the settings, within the volume.
+            commit(self.client, {b"vol\xfdzz/%02d/%02d" % (batch, number): chance.randbytes(2000) for number in range(50)})
+        at = self.logged_now()
+        target = Cluster(self.place, "target").start()
+        for cluster, name, flags in (target, "vol", ()), (self.cluster, "copy", ("--volume", "vol", "--as", "copy")):
+            with self.subTest(name):
+                restore = "restore", "point", "-u", cluster.pd, "-s", self.archive, "--at", at, *flags
+                slow = self.place.spawn(f"restore-{name}", TARGET / "tikv-pitr", *restore, "--ratelimit", "50KiB")
+                copy = Volume(self.place, cluster, name)
+                wait_until("the settings are restored", START_SECONDS, lambda url=copy.url: run(JUICEFS, "status", url).returncode == 0)
+                slow.send_signal(signal.SIGINT)
+                self.assertEqual(slow.wait(START_SECONDS), 130)
+                self.assert_cannot_delete(copy, objects=11)
+                self.assertTrue(json.loads(self.place.tikv_pitr(*restore, "--json"))["verified"])
+
+    def test_nothing_is_deleted_through_a_view(self) -> None:
+        self.volume.webdav(lambda dav: dav.must("PUT", "newer", b"unknown to the view"))
+        past = Volume(self.place, View(self.place, self.archive, self.before), "vol")
+        destroyed = run(JUICEFS, "destroy", "--yes", past.url, self.setting(past)["UUID"])
+        self.assertIn("this view shares the bucket", destroyed.stderr)
+        run("env", "JFS_GC_SKIPPEDTIME=0", JUICEFS, "gc", "--delete", past.url)
+        self.assertEqual(self.objects(), 12)
+        past.webdav(lambda dav: self.assertEqual(dav.read("kept"), b"/kept"), "--read-only")
+
+    def test_the_metrics_report_contents_that_are_not_retained(self) -> None:
+        def cause() -> str:
+            try:
+                with urllib.request.urlopen(f"http://{self.sidecar.status_addr}/metrics", timeout=START_SECONDS) as metrics:
+                    return str(metrics.read().decode())
+            except OSError:
+                return ""
+
+        self.sidecar.stop()
+        self.sidecar.config.write_text(self.sidecar.config.read_text() + '\n[log-backup]\nmax-flush-interval = "1s"\n')
+        self.sidecar.start()
+        wait_until("the volume is the cause", START_SECONDS, lambda: '"volume_contents"' in cause())
 
     def test_a_copy_deletes_nothing_until_it_is_made_the_owner(self) -> None:
         def own(name: str, *ends: int) -> str:

@@ -48,7 +48,7 @@ class Export(Recorded):
     def test_the_export_of_a_database_names_the_tables_that_it_has_lost(self) -> None:
         for database in "ddl_drop_table", "ddl_truncate":
             _, messages, _ = self.export(database)
-            self.assertRegex(messages, rf"{database}\.t\b.*--at \d{{18}}")
+            self.assertRegex(messages, rf"{database}\.t\b.*--at 0?\d{{18}}")
 
     def test_an_ingest_that_is_attributed_to_an_index_build_is_reported(self) -> None:
         code, messages, files = self.export("shop.orders", "--at", "latest", accepts_doubts=False)

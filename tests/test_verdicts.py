@@ -252,7 +252,7 @@ class RecordedTidb(WithWorkplace):
             self.assertEqual((gaps.returncode, refused.returncode), (22, 22), gaps.stderr + refused.stderr)
             last = json.loads(gaps.stdout)["complete_until"]["tso"]
             self.assertLess(abs(last - real), tso(60))
-            self.assertIn(f"--at {last}", refused.stderr)
+            self.assertRegex(refused.stderr, f"--at 0?{last}")
             self.assertEqual(run(*restore, "--at", last).returncode, 0)
 
     def test_gaps_and_a_restore_agree_on_a_lost_meta(self) -> None:

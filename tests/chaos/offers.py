@@ -2,8 +2,6 @@
 
 import random
 
-TICKS_PER_MILLISECOND = 1 << 18
-
 
 class Offers:
     def __init__(self) -> None:
@@ -25,12 +23,6 @@ class Offers:
     def release_before(self, ts: int) -> None:
         """For a truncation that the test has asked for."""
         self.spans = self.since(ts)
-
-    def unrounded(self, ts: int) -> int:
-        """An offered neighbor of a number that may have passed through a floating-point type. The program warns of such input."""
-        if ts % TICKS_PER_MILLISECOND == 0 or (ts % 10 and ts % 64):
-            return ts
-        return next((near for near in (ts + 1, ts - 1) if any(first <= near <= last for first, last in self.spans)), ts)
 
     def pick(self, chance: random.Random, commits: list[int], since: int = 0) -> int:
         """Half of the times are those of a commit or just before one, where an error of one tick shows. None is before the first

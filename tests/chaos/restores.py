@@ -56,11 +56,10 @@ def empty_playground(deployment: Deployment) -> Iterator[tuple[str, str]]:
 
 def restore(deployment: Deployment, ts: int, *, from_copy: bool = False, into_tikv: bool = False, with_worker: bool = False) -> Restored:
     product = deployment.product
-    ts = (deployment.copy_offers if from_copy else deployment.offers).unrounded(ts)
     with (empty_tikv if into_tikv else empty_playground)(deployment) as (pd, store):
         url = product.copy if from_copy else product.archive
         worker = RestoreWorker(deployment.place, pd, store, str(url), *product.key_flags, command=product.command) if with_worker else None
-        report = product.report("restore", "point", "-u", pd, "-s", url, "--at", ts, *product.key_flags)
+        report = product.report("restore", "point", "-u", pd, "-s", url, "--at", f"0{ts}", *product.key_flags)
         check_report(ts, report)
         kind = f"{'copy' if from_copy else 'archive'} into {'TiKV' if into_tikv else 'playground'}"
         if worker:

@@ -104,7 +104,7 @@ class Run:
     def shorten_history(self, number: int) -> None:
         """The shortest retention period is longer than most runs, so the test also truncates by command."""
         if number == 1:
-            self.product.report("snapshot", "create", "-u", self.product.pd, *self.product.key_flags, attempts=5)
+            self.product.report("snapshot", "create", "-u", self.product.pd, "-s", self.product.archive, *self.product.key_flags, attempts=5)
         if number % ROUNDS_PER_TRUNCATION:
             return
         first = self.offers.spans[0][0]

@@ -7,8 +7,9 @@ pub use pitr_capture::time::{Shown, lag, local_now};
 use pitr_format::Ts;
 
 pub use pitr_time::{
-    DurationScale, Point, Schedule, ScheduleError, TimeError, UnknownZone, duration_warning, line,
-    local_clock, local_zone, parse_duration, show, shown_zone,
+    DurationScale, Point, Schedule, ScheduleError, TimeError, UnknownZone, argument,
+    duration_warning, line, local_clock, local_zone, parse_duration, possibly_rounded, show,
+    shown_zone,
 };
 
 /// The physical part of a ts; the end of the calendar if it lies beyond that.

@@ -165,7 +165,8 @@ impl Identity {
         }
         let line = |ts| time::line(Ts::new(ts));
         if own.restored_ts != other.restored_ts {
-            let (time, asked) = (own.restored_ts, line(other.restored_ts));
+            let time = time::argument(Ts::new(own.restored_ts));
+            let asked = line(other.restored_ts);
             return Some(format!(
                 "it restores a different point in time than {asked} (`--at {time}` selects the original one)"
             ));

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use pitr_failure::{Code, Failure};
 use pitr_format::{Ts, tidb_keys};
 use pitr_foundation::cluster::Cluster;
-use pitr_foundation::ranges;
+use pitr_foundation::{ranges, time};
 use pitr_rows::catalog::{Database, Table};
 use pitr_rows::keys::{self, MetaKey};
 use pitr_rows::row::{Decoder, encode_strings};
@@ -20,10 +20,10 @@ pub const NOTICE: &str = "TiDB's TTL jobs and GC are turned off, so that they de
                           `SET GLOBAL tidb_ttl_job_enable = ON; SET GLOBAL tidb_gc_enable = ON`";
 
 /// A row of a table in the database `mysql`.
-struct Switch {
+struct Switch<'a> {
     table: &'static str,
     name: &'static str,
-    off: &'static str,
+    off: &'a str,
 }
 
 const TTL_JOBS: Switch = Switch {
@@ -37,6 +37,9 @@ const GC: Switch = Switch {
     off: "false",
 };
 
+/// TiDB refuses to read earlier times than this row has.
+const SAFE_POINT_ROW: &str = "tikv_gc_safe_point";
+
 /// The parts of TiDB's catalog that locate the two switches.
 #[derive(Default)]
 struct SystemTables {
@@ -47,7 +50,13 @@ struct SystemTables {
 }
 
 /// Turns off TTL jobs and GC, except for a switch that the user has set since `restored`. Returns false if the cluster has no system tables of TiDB.
-pub async fn turn_off_deletions(cluster: &Cluster, restored: Ts) -> Result<bool, Failure> {
+///
+/// Unless the cluster `has_history`, it also turns off reads of earlier times, which would be wrong without an error.
+pub async fn turn_off_deletions(
+    cluster: &Cluster,
+    restored: Ts,
+    has_history: bool,
+) -> Result<bool, Failure> {
     let turning_off = async {
         let system = SystemTables::read(cluster).await?;
         if system.tables.is_empty() {
@@ -56,6 +65,18 @@ pub async fn turn_off_deletions(cluster: &Cluster, restored: Ts) -> Result<bool,
         // A cluster that was upgraded from before TTL has no row for it, and runs the jobs.
         let is_ttl_off = system.turn_off(cluster, &TTL_JOBS, restored).await? || !system.has_ttl;
         let is_gc_off = system.turn_off(cluster, &GC, restored).await?;
+        if !has_history {
+            let at = time::timestamp(restored)
+                .strftime("%Y%m%d-%H:%M:%S%.3f +0000")
+                .to_string();
+            let earlier_reads = Switch {
+                table: GC.table,
+                name: SAFE_POINT_ROW,
+                off: &at,
+            };
+            // The row is missing if GC has never run. The message that follows a restore covers that.
+            system.turn_off(cluster, &earlier_reads, restored).await?;
+        }
         if is_ttl_off && is_gc_off {
             return Ok(true);
         }
@@ -110,7 +131,7 @@ impl SystemTables {
     async fn turn_off(
         &self,
         cluster: &Cluster,
-        switch: &Switch,
+        switch: &Switch<'_>,
         restored: Ts,
     ) -> Result<bool, Failure> {
         let Some(table) = self.tables.iter().find(|it| it.name.matches(switch.table)) else {
@@ -141,7 +162,7 @@ impl SystemTables {
     }
 }
 
-impl Switch {
+impl Switch<'_> {
     /// Returns a stored row with the switch turned off; `None` if it is another row. In both tables, the name and the value come first.
     fn rewrite(
         &self,

@@ -256,6 +256,9 @@ fn read_number(text: &str, given: &str) -> Option<Result<(Point, bool), TimeErro
         (1, Some(ts @ 0)) | (18, Some(ts)) | (20, Some(ts @ u64::MAX)) if is_whole => {
             Ok((Point::Tso(Ts::new(ts)), false))
         }
+        (19, Some(ts)) if is_whole && whole.starts_with('0') => {
+            Ok((Point::Tso(Ts::new(ts)), false))
+        }
         // `date +%s.%N`
         (10, Some(seconds)) => {
             let digits = fraction.bytes().chain(*b"000").take(3);

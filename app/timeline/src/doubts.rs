@@ -66,7 +66,7 @@ pub fn remedy(gap: &Gap) -> Advice {
         }
         Cause::LostMeta(_) => "copy the missing file of `v1/backupmeta` back, or specify a full backup that is later than this log file, and repeat the \
              command. A restore needs an empty target again. If the store in its path was killed during that flush, nothing is missing".into(),
-        Cause::ImplausibleCheckpoint => format!("specify `--at {}` or an earlier time, or copy `v1/global_checkpoint/` back", gap.after).into(),
+        Cause::ImplausibleCheckpoint => format!("specify `--at {}` or an earlier time, or copy `v1/global_checkpoint/` back", time::argument(gap.after)).into(),
         Cause::Unconfirmed => advice![
             "find out why the log has missed changes. The audit of the next snapshot then confirms it, or ",
             command!["verify live", Cluster, Archive]

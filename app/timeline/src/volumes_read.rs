@@ -103,6 +103,24 @@ impl VolumesRead {
         volumes.iter().filter_map(setting).collect()
     }
 
+    /// The paths of the volumes whose newest settings exist and name a bucket.
+    pub fn with_bucket(&self) -> Vec<String> {
+        let has_bucket = |volume: &VolumeRecords| {
+            let exists = volume
+                .history
+                .last_key_value()
+                .is_some_and(|(_, exists)| *exists);
+            exists
+                && volume
+                    .setting
+                    .as_ref()
+                    .is_some_and(|(_, setting)| setting.has_bucket())
+        };
+        let volumes = self.volumes.lock();
+        let found = volumes.iter().filter(|(_, volume)| has_bucket(volume));
+        found.map(|(path, _)| path.clone()).collect()
+    }
+
     /// The history of each volume whose settings were written or deleted, by its path.
     pub fn histories(&self) -> BTreeMap<String, History> {
         let volumes = self.volumes.lock();

@@ -13,7 +13,7 @@
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use serde_json::{Map, Value};
+use serde_json::{Map, Value, json};
 
 use crate::keys::{TRASH_INODE, attributes_key};
 use crate::ranges::{key_of, setting_key};
@@ -34,6 +34,7 @@ const CLEANUP_COUNTERS: [&[u8]; 4] = [
 ];
 /// It sorts before all valid entries, so `juicefs gc` reaches none of them.
 const MALFORMED_DELETION: &[u8] = b"D\0";
+const HOST_NAME: &str = "tikv-pitr";
 const TRASH_DAYS_FIELD: &str = "TrashDays";
 
 /// The description of the guard's session. `juicefs destroy` prints the first two fields when it refuses.
@@ -84,7 +85,7 @@ pub fn pairs(
 ) -> Result<Vec<(Bytes, Bytes)>, serde_json::Error> {
     let mut setting: Map<String, Value> = serde_json::from_slice(setting)?;
     let info = SessionInfo {
-        host_name: "tikv-pitr".to_owned(),
+        host_name: HOST_NAME.to_owned(),
         mount_point: "this copy shares its bucket: see `tikv-pitr volumes own --help`".to_owned(),
         original_trash_days: original_trash_days(&setting, marker),
     };
@@ -103,6 +104,20 @@ pub fn pairs(
         (setting_key(volume), serde_json::to_vec(&setting)?.into()),
     ]);
     Ok(pairs)
+}
+
+/// Returns the keys and values that guard a volume in a read-only cluster. Only `juicefs destroy` and `juicefs gc` delete objects without
+/// writing to the cluster first.
+pub fn pairs_of_view(volume: &str) -> [(Bytes, Bytes); 3] {
+    let info = json!({"HostName": HOST_NAME, "MountPoint": "this view shares the bucket of the live volume"});
+    [
+        (
+            key_of(volume, MALFORMED_DELETION),
+            Bytes::from_static(&FAR_FUTURE),
+        ),
+        (session_key(volume), Bytes::from_static(&FAR_FUTURE)),
+        (marker_key(volume), info.to_string().into()),
+    ]
 }
 
 /// Returns the settings of a guarded volume with the trash that it had before.

@@ -10,6 +10,7 @@ use pitr_operations::snapshot::snapshot_export::{
     Copied, Export, ExportEncryption, ExportedSnapshot,
 };
 use pitr_timeline::checkpoint_or;
+use pitr_timeline::rounded;
 use pitr_timeline::states::with_tso;
 
 use super::args::{OutputArgs, StorageArgs, point_in};
@@ -58,6 +59,7 @@ pub struct Args {
 pub async fn run(args: Args) -> Outcome {
     let url = args.keys.attach_to(&args.storage.storage)?;
     let storage = url.open_existing()?;
+    Box::pin(rounded::refuse(&storage, args.at.as_deref())).await?;
     let point = point_in(&storage, args.at.as_deref()).await?;
     let archive = Archive::open(storage, args.room.env()).await?;
     let at = match &with_tso(&archive, point).await? {

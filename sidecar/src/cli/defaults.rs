@@ -123,7 +123,11 @@ impl Defaults<'_> {
     /// Without `-u`, the target is this machine. Whoever has named a cluster in a setting may expect that one instead, and must get neither.
     fn require_target(&self) -> Result<(), Failure> {
         let line = self.line;
-        let needs_none = line.name == "restore point" && (line.has("dry-run") || line.has("to"));
+        let needs_none = match &*line.name {
+            "restore point" => line.has("dry-run") || line.has("to"),
+            "volumes undelete" => !line.has("as"),
+            _ => false,
+        };
         let names_cluster = self.config.is_some() || (self.variable)(PD_VARIABLE).is_some();
         if !names_cluster || !has_target(&line.name) || !line.omits("pd") || needs_none {
             return Ok(());
@@ -359,6 +363,12 @@ mod tests {
                 "{line}: {flags}"
             );
         }
+    }
+
+    #[test]
+    fn undeleting_contents_needs_no_target() {
+        let flags = added("volumes undelete /a --at -1h --volume v", &VARIABLES).unwrap();
+        assert!(!flags.contains("--pd"), "{flags}");
     }
 
     #[test]

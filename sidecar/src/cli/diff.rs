@@ -244,7 +244,7 @@ impl fmt::Display for Candidate {
             deleted,
             complete_until.local,
             shell_word(volume),
-            complete_until.tso
+            time::argument(complete_until.ts())
         )
     }
 }
@@ -619,7 +619,8 @@ impl fmt::Display for Total {
 impl fmt::Display for DeletedFolder {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let DeletedFolder { volume, path, .. } = self;
-        let (until, tso) = (&self.complete_until.local, self.complete_until.tso);
+        let until = &self.complete_until.local;
+        let tso = time::argument(self.complete_until.ts());
         let (first, last) = (&self.first_deletion.local, &self.last_deletion.local);
         writeln!(f, "{volume}:{path} was complete until {until}")?;
         if self.was_renamed {

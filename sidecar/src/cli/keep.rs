@@ -12,6 +12,7 @@ use pitr_restore_worker::Progress;
 use pitr_storage::SharedStorage;
 use pitr_timeline::holds::{self, Hold};
 use pitr_timeline::present::Present;
+use pitr_timeline::rounded;
 use pitr_timeline::states::report::CONTENTS_NOTICE;
 use pitr_timeline::states::{Name, StateReport, StatesReport, names, store, with_tso};
 use pitr_timeline::{Timeline, When, resolve};
@@ -156,7 +157,7 @@ fn warn_of_meaning(Hold { name, at, .. }: &Hold, requested: Ts) {
     if names::is_time(name) {
         output::warn_of([format!(
             "`{name}` is also a point in time, so it does not select this pin: specify `--at {}`, or choose another name",
-            at.tso
+            time::argument(at.ts())
         )]);
     } else if names::is_reserved(name) {
         output::warn_of([format!(
@@ -221,6 +222,7 @@ async fn time_of(timeline: &Timeline, args: &Args) -> Result<(Ts, Option<Present
             ended.what
         )]);
     }
+    Box::pin(rounded::refuse(timeline.storage(), args.at.as_deref())).await?;
     let mut at = point_in(timeline.storage(), args.at.as_deref()).await?;
     if args.only {
         at = with_tso(timeline.archive(), at).await?;

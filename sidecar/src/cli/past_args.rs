@@ -7,7 +7,7 @@ use pitr_daemon::config::ByteSize;
 use pitr_daemon::storage;
 use pitr_failure::Failure;
 use pitr_foundation::StorageUrl;
-use pitr_foundation::time::Point;
+use pitr_foundation::time::{self, Point};
 use pitr_operations::past::{Access, Options};
 use pitr_restore_worker::Env;
 use pitr_timeline::br::BrArchive;
@@ -72,19 +72,12 @@ pub(super) struct PastArgs {
 pub(super) async fn refuse_rounded(
     archive: &StorageUrl,
     text: Option<&str>,
-    accepts_doubts: bool,
 ) -> Result<(), Failure> {
-    match text.map(Point::parse) {
-        Some(Ok(Point::Tso(ts))) if !accepts_doubts => {
-            Box::pin(rounded::refuse(
-                &archive.open_existing()?,
-                &Env::default(),
-                ts,
-            ))
-            .await
-        }
-        _ => Ok(()),
+    // Opening an archive can be slow.
+    if text.and_then(time::possibly_rounded).is_none() {
+        return Ok(());
     }
+    Box::pin(rounded::refuse(&archive.open_existing()?, text)).await
 }
 
 impl PastArgs {
@@ -109,7 +102,7 @@ impl PastArgs {
 
     async fn refuse_rounded(&self, text: Option<&str>) -> Result<(), Failure> {
         let archive = self.keys.attach_to(&self.storage.storage)?;
-        refuse_rounded(&archive, text, self.accept_doubts).await
+        refuse_rounded(&archive, text).await
     }
 
     /// Whether `--accept-doubts` was given.

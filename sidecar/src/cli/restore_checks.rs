@@ -11,6 +11,7 @@ use pitr_foundation::storage_url::environment;
 use pitr_juicefs::restored::{self, Findings, Request};
 use pitr_operations::past::{Access, Options};
 use pitr_restore::{Restored, StopSignal};
+use pitr_restore_worker::restore::Versions;
 use pitr_standby::{Promoted, Source};
 use pitr_tables::restored::{NOTICE, turn_off_deletions};
 use pitr_timeline::{LogSource, Timeline};
@@ -30,6 +31,8 @@ struct Target<'a> {
     volumes: Vec<(&'a str, &'a str)>,
     /// Whether all keys were restored, and not one volume or only changes.
     is_whole: bool,
+    /// Whether older versions of the keys were restored too.
+    has_history: bool,
     timeline: Option<Timeline>,
     temp_dir: PathBuf,
     accepts_doubts: bool,
@@ -48,6 +51,7 @@ pub(super) async fn finish_restore(
     restored: &mut Restored,
     pd: &PdArgs,
     temp_dir: PathBuf,
+    versions: Versions,
     accepts_doubts: bool,
     stop: &StopSignal,
 ) {
@@ -65,6 +69,7 @@ pub(super) async fn finish_restore(
         at: plan.restored,
         volumes: volumes.collect(),
         is_whole: plan.volume.is_none() && !changes_only && restored.written.finishes,
+        has_history: versions == Versions::All,
         timeline: plan.log.as_ref().map(|log| log.timeline.clone()),
         temp_dir,
         accepts_doubts,
@@ -102,6 +107,7 @@ pub(super) async fn finish_promotion(
         at: promoted.promoted_at.ts(),
         volumes: volumes.collect(),
         is_whole: true,
+        has_history: false,
         timeline,
         temp_dir: std::env::temp_dir(),
         accepts_doubts,
@@ -122,7 +128,7 @@ impl Target<'_> {
         };
         let mut verdict = Verdict::default();
         if self.is_whole {
-            match turn_off_deletions(&cluster, self.at).await {
+            match turn_off_deletions(&cluster, self.at, self.has_history).await {
                 Ok(has_tidb) => verdict.warnings.extend(has_tidb.then(|| NOTICE.to_owned())),
                 Err(failure) => {
                     // Another failure may end the command instead.

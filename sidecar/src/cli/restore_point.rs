@@ -186,6 +186,13 @@ enum VersionsArg {
 }
 
 impl WriteArgs {
+    pub(super) fn versions(&self) -> Versions {
+        match self.versions {
+            VersionsArg::Newest => Versions::Newest,
+            VersionsArg::All => Versions::All,
+        }
+    }
+
     /// The options of a restore with these flags.
     pub(super) fn options(&self, temp_dir: Option<&PathBuf>) -> Options {
         let defaults = Options::default();
@@ -194,10 +201,7 @@ impl WriteArgs {
             rate_limit: self.ratelimit,
             keep_counters: self.keep_counters,
             verification: self.verify,
-            versions: match self.versions {
-                VersionsArg::Newest => Versions::Newest,
-                VersionsArg::All => Versions::All,
-            },
+            versions: self.versions(),
             ..defaults
         }
     }
@@ -297,7 +301,15 @@ async fn restore(args: Args, stop: StopSignal) -> Outcome {
         }
     };
     let temp_dir = options.temp_dir;
-    finish_restore(&mut restored, &args.pd, temp_dir, args.accept_doubts, &stop).await;
+    finish_restore(
+        &mut restored,
+        &args.pd,
+        temp_dir,
+        args.write.versions(),
+        args.accept_doubts,
+        &stop,
+    )
+    .await;
     if let Some(report) = restored.log_report() {
         print(&args, &restored, report)?;
     }
@@ -323,7 +335,7 @@ impl Args {
         };
         let env = Env::system(MemoryBudget::new(self.memory.get()));
         let archive = self.keys.attach_to(&self.storage.storage)?;
-        refuse_rounded(&archive, self.at.as_deref(), self.accept_doubts).await?;
+        refuse_rounded(&archive, self.at.as_deref()).await?;
         let mut timeline = storage::timeline(&archive, env, options.temp_dir.clone()).await?;
         let now = match point {
             Some(Point::Ago(_)) => now_or_local(&self.pd.endpoints(), &self.pd.security()?).await,

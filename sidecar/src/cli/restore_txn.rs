@@ -76,7 +76,15 @@ pub async fn run(args: Args) -> Outcome {
     };
     let temp_dir = job.options.temp_dir.clone();
     let mut restored = restore_display::run(job, Lines::None).await?;
-    finish_restore(&mut restored, &args.pd, temp_dir, false, &stop).await;
+    finish_restore(
+        &mut restored,
+        &args.pd,
+        temp_dir,
+        args.write.versions(),
+        false,
+        &stop,
+    )
+    .await;
     if let Some(mut report) = restored.snapshot_report() {
         report.verified &= restored.is_verified;
         args.output

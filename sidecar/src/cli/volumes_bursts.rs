@@ -223,7 +223,8 @@ async fn show(
     let target = narrower.filter(|_| burst.removal != Some(Removal::Renamed));
     let path = shell_word(&speller.text(target.unwrap_or(&burst.folder)).await?);
     let (since, until, volume) = (burst.before(), burst.last, shell_word(volume));
-    let command_for = |[since, until]: [Ts; 2]| {
+    let command_for = |period: [Ts; 2]| {
+        let [since, until] = period.map(time::argument);
         let command = output::advice(command![
             "volumes undo",
             "{path} --since {since} --until {until} --volume {volume}",
@@ -295,11 +296,12 @@ pub(super) fn explain_choice(volume: &str, paths: &[VolumePath], choice: &Choice
         };
         format!(
             "another candidate: {doubt}{other}, from {first}: --at {}",
-            other.before()
+            time::argument(other.before())
         )
     }));
     lines.extend(burst.divisions.iter().map(|[_, later]| {
-        let (counts, before) = (later.counts, later.period[0]);
+        let counts = later.counts;
+        let before = time::argument(later.period[0]);
         format!("if the accident is only the part after a pause ({counts}): --at {before}")
     }));
     lines.join("\n")

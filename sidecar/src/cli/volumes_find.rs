@@ -126,7 +126,7 @@ impl fmt::Display for Line {
             path_argument(&self.path, self.file_type)
         )?;
         if let Some(at) = &self.at {
-            write!(f, " --at {}", at.tso)?;
+            write!(f, " --at {}", time::argument(at.ts()))?;
         }
         Ok(())
     }

@@ -171,7 +171,7 @@ impl fmt::Display for Line {
             "{} {:>10}  {state:<10}  {path} --at {}",
             self.saved.to_second(),
             output::bytes(self.bytes),
-            self.until.tso
+            time::argument(self.until.ts())
         )
     }
 }

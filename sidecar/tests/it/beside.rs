@@ -279,7 +279,7 @@ fn interrupt_and_repeat(mut living: Living) {
     bring_back(source, archive, &["--abort"]).fails_with(10, &["PITR1513"]);
     killed(&living, &proxy, &at);
     let other = living.at.prev().to_string();
-    let refusal = ["PITR1514", &format!("--at {at}")];
+    let refusal = ["PITR1514", &format!("{at}` selects the original one")];
     bring_back(source, archive, &["--restored-ts", &other]).fails_with(11, &refusal);
     source.wait_checkpoint(living.client.now());
     bring_back(source, archive, &[]).fails_with(11, &refusal);

@@ -130,7 +130,7 @@ fn another_time_or_other_versions_are_refused_and_the_advice_resumes_the_restore
     let (target, at) = source.interrupted(&["--restored-ts", &later]);
     source.flushed();
 
-    let advice = format!("--at {at}");
+    let advice = format!("{at}` selects the original one");
     for other in [
         &["--restored-ts", &earlier][..],
         &["--restored-ts", "latest"],
@@ -320,7 +320,7 @@ fn a_restore_that_an_older_version_began_is_resumed_by_its_time() {
     }
     source.flushed();
 
-    let (time, advice) = (at.to_string(), format!("--at {at}"));
+    let (time, advice) = (at.to_string(), format!("{at}` selects the original one"));
     let refused = target.restore(&source.archive, &[]);
     refused.fails_with(11, &[OTHER_RESTORE, &advice]);
     let resumed = target.restore(&source.archive, &["--restored-ts", &time]);

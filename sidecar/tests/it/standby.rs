@@ -608,7 +608,10 @@ fn a_damaged_object_stops_the_promotion_and_its_advice_keeps_everything_before_i
     }
     let refused = sites.promote(&[]);
     let position = sites.position();
-    refused.fails_with(11, &["PITR1808", "damaged", &format!("--at {position}")]);
+    refused.fails_with(
+        11,
+        &["PITR1808", "damaged", &format!("{position}` promotes it")],
+    );
     assert!(!sites.is_offered(lost));
     assert!(position >= intact);
     sites.assert_promoted(&["--at", &position.to_string()]);

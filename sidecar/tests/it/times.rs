@@ -104,32 +104,39 @@ fn a_timestamp_that_another_program_rounded_is_refused_beside_a_commit() {
     // What jq 1.6 and JavaScript print for the TSO of this commit minus 1.
     let (commit, rounded) = ("470630701686849539", "470630701686849540");
     let plan = |point: &str| plan(&archive, point, &[]);
-    let advised = "470630701686849541";
+    let advised = "0470630701686849540";
     plan(rounded).fails_with(2, &["looks rounded", commit, advised]);
     // The last one has the same digits, but nothing was committed close by.
     for point in [advised, "470630701686849538", "470630703500000100"] {
-        assert_eq!(plan(point).json()["restored"]["tso_str"], point);
+        let restored = &plan(point).json()["restored"];
+        assert_eq!(restored["tso_str"], point.trim_start_matches('0'));
     }
     plan("4.70630701686849E+17").fails_with(2, &["without its last digits"]);
 }
 
 #[test]
-fn a_restore_to_a_rounded_timestamp_writes_nothing_unless_it_is_accepted() {
+fn a_restore_to_a_rounded_timestamp_writes_nothing() {
     let archive = GoldenArchive::with_head("log-basic").proven_empty();
     let (url, target) = (archive.url(), Cluster::start());
-    let restore = [
-        "restore",
-        "point",
-        "-s",
-        &url,
-        "--json",
-        "--at",
-        "470630701686849540",
-    ];
-    target.run(&restore).fails_with(2, &["looks rounded"]);
+    let restore = |at| {
+        target.run(&[
+            "restore",
+            "point",
+            "-s",
+            &url,
+            "--json",
+            "--accept-doubts",
+            "--at",
+            at,
+        ])
+    };
+    restore("470630701686849540").fails_with(2, &["looks rounded"]);
     // It would refuse a target that is not empty.
-    let accepted = target.run(&[&restore[..], &["--accept-doubts"]].concat());
-    assert_eq!(accepted.json()["verified"], false);
+    let restored = &restore("0470630701686849540").json()["restored"];
+    assert_eq!(restored["tso_str"], "470630701686849540");
+
+    let pin = ["keep", "before", "-s", &url, "--at", "470630701686849540"];
+    tikv_pitr(&pin).fails_with(2, &["looks rounded"]);
 }
 
 #[test]

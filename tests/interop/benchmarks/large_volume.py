@@ -112,7 +112,7 @@ def measure_undo(files: int) -> None:
         volume.pause()
         shutil.rmtree(album)
         volume.logged()
-        report("undo of rm -rf", "tikv-pitr", "volumes", "undo", "/album", "--yes", "--wait=0s", "-s", volume.archive)
+        report("undo of rm -rf", "tikv-pitr", "volumes", "undo", "/album", "--yes", "--wait=0s", "--accept-doubts", "-s", volume.archive)
 
 
 def create_objects(volume: LoggedVolume, inodes: range) -> None:

@@ -158,7 +158,7 @@ class Times(unittest.TestCase):
         for path in "/", "/a":
             [burst] = (line for line in self.volume.lines("volumes", "history", path, "--bursts") if line.get("rank") == 1)
             self.assertEqual((burst["folder"], burst["deleted"]["files"], burst["added"]["files"]), ("/a", 12, 12))
-            self.assertIn(f"volumes undo /a --since {burst['before']['tso']} --until {burst['last']['tso']}", burst["command"])
+            self.assertRegex(burst["command"], f"volumes undo /a --since 0?{burst['before']['tso']} --until 0?{burst['last']['tso']}")
 
     def test_a_snapshot_that_is_ahead_of_the_log_does_not_prevent_the_search(self) -> None:
         self.fill()

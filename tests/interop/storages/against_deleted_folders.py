@@ -152,6 +152,10 @@ class DeletedFolders(VolumeTest):
         copy.end()
         changed = self.mount(copy.url, "changed")
         (changed / "album" / "1" / "1").unlink()
+        # The copy never empties its trash by itself.
+        self.assertEqual(json.loads(self.place.tikv_pitr(*hide))["objects"], 0)
+        for trashed in changed.path.glob(".trash/*/*"):
+            trashed.unlink()
         wait_until("the file is not used any more", 60, lambda: json.loads(self.place.tikv_pitr(*hide))["objects"] > 0)
         self.assertEqual(json.loads(self.place.tikv_pitr(*hide))["objects"], 0)
         changed.end()

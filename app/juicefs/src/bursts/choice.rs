@@ -163,7 +163,7 @@ pub(super) fn paths_of_other_times(found: &[Burst], maybe_older: &[VolumePath]) 
             });
             warnings.push(format!(
                 "{path} was harmed by another burst ({harm}){again}: if files are missing or have the wrong contents, recover it separately with `--at {}`",
-                harm.before()
+                time::argument(harm.before())
             ));
             known.extend(other.searched.iter().map(key));
         }

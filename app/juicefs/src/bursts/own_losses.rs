@@ -60,7 +60,7 @@ pub(crate) fn own_losses(found: &[Burst], lost: &[Lifetime], start: Start) -> Ow
         {
             result.warnings.push(format!(
                 "{path} was also harmed by another burst ({other}): if files are missing or have the wrong contents, recover it separately with `--at {}`",
-                other.before()
+                time::argument(other.before())
             ));
         }
     }

@@ -3,6 +3,7 @@
 use pitr_failure::{Code, Failure, advice};
 use pitr_format::Ts;
 use pitr_foundation::storage::quoted;
+use pitr_foundation::time;
 use pitr_timeline::LogSource;
 use pitr_volume::keys::Kind;
 use pitr_volume::path::VolumePath;
@@ -61,7 +62,8 @@ pub(super) async fn refuse_intact_link(
     Err(Failure::new(Code::BadArguments, what)
         .effect("nothing was changed")
         .action(format!(
-            "specify {} to recover the target, or add `--at {before}` to copy only the link",
-            quoted(&target.to_string())
+            "specify {} to recover the target, or add `--at {}` to copy only the link",
+            quoted(&target.to_string()),
+            time::argument(before)
         )))
 }

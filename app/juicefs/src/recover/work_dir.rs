@@ -78,7 +78,7 @@ impl Identity {
             time::line(Ts::new(*at))
         );
         let same = if path.starts_with('/') {
-            format!("`--at {at}`")
+            format!("`--at {}`", time::argument(Ts::new(*at)))
         } else {
             "the same paths, pattern and times".to_owned()
         };

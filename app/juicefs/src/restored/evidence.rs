@@ -15,6 +15,7 @@ use pitr_operations::past::PastData;
 use pitr_restore_worker::restore::Versions;
 use pitr_storage::Location;
 use pitr_timeline::{KeySelection, LogSource, Purpose};
+use pitr_volume::guard;
 use pitr_volume::ranges::{delayed_slice_range, inode_range};
 use pitr_volume::slices::{self, Extent};
 use tokio::time::timeout;
@@ -127,6 +128,11 @@ impl<'a> Evidence<'a> {
             keys: KeySelection::of(vec![range_of(request.archived_as)]),
             ..LogSource::whole(Box::pin(source.timeline.clone().reopen()).await?)
         };
+        let was_stopped = source
+            .timeline
+            .archive()
+            .claim()
+            .is_some_and(|claim| claim.released);
         let log = PastData::open(source, Versions::Newest, request.options.clone()).await?;
         let end = log.plan().restored;
         let key = setting_key(request.archived_as);
@@ -144,8 +150,13 @@ impl<'a> Evidence<'a> {
         }
 
         let trash = Duration::from_secs(latest.trash_days.saturating_mul(DAY));
-        let is_current = time::lag(self.now, end) < CURRENT_LOG_AGE;
-        let doubt = if !log.plan().trust(Purpose::Keys).is_exact() {
+        // The volume outlives a log that was stopped.
+        let is_current = time::lag(self.now, end) < CURRENT_LOG_AGE && !was_stopped;
+        let marker = guard::marker_key(request.archived_as);
+        let marked = log.while_read(log.get(&marker, end)).await?;
+        let doubt = if marked.is_some_and(|marked| marked.value.is_some()) {
+            Some("another volume owns its bucket, and may have deleted contents".to_owned())
+        } else if !log.plan().trust(Purpose::Keys).is_exact() {
             Some("the end of the archive is not exact".to_owned())
         } else if is_current || time::lag(self.now, request.at) < trash {
             None

@@ -21,6 +21,7 @@ use pitr_foundation::cluster::Cluster;
 use pitr_foundation::juicefs;
 use pitr_foundation::plural::counted;
 use pitr_foundation::storage::quoted;
+use pitr_foundation::time;
 use pitr_operations::past::Options;
 use pitr_storage::cloud::CloudAccess;
 use pitr_timeline::LogSource;
@@ -78,7 +79,7 @@ impl Findings {
         let replaced = self.counts.get(&State::Replaced).copied().unwrap_or(0);
         let missing = self.counts.values().sum::<u64>() - replaced;
         let archived = quoted(request.archived_as);
-        let at = request.at;
+        let at = time::argument(request.at);
         if missing > 0 {
             let what = format!("the contents of {} are missing", counted(missing, "file"));
             let action = if self.counts.contains_key(&State::Hidden) {

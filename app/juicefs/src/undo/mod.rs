@@ -46,7 +46,7 @@ use std::path::PathBuf;
 use pitr_failure::{Code, Failure, advice, command};
 use pitr_format::Ts;
 use pitr_foundation::storage::quoted;
-use pitr_foundation::time::Point;
+use pitr_foundation::time::{self, Point};
 use pitr_operations::past::Options;
 use pitr_timeline::{LogSource, Trust};
 use pitr_volume::path::VolumePath;
@@ -211,7 +211,7 @@ impl Report {
         let (path, volume, at) = (
             quoted(&path.to_string()),
             quoted(&self.volume),
-            self.period[0],
+            time::argument(self.period[0]),
         );
         let what = format!("not undone: {lost} without contents");
         Err(Failure::new(Code::ContentsMissing, what)

@@ -192,7 +192,8 @@ impl Search<'_> {
     }
 
     /// The arguments that select a burst.
-    pub fn arguments(&self, [before, last]: [Ts; 2]) -> String {
+    pub fn arguments(&self, period: [Ts; 2]) -> String {
+        let [before, last] = period.map(time::argument);
         let (path, volume) = (quoted(&self.request.path.to_string()), quoted(&self.volume));
         format!("{path} --since {before} --until {last} --volume {volume}")
     }

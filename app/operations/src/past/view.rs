@@ -15,7 +15,9 @@ use pitr_format::write_cf::WriteRecord;
 use pitr_format::{EncodedKey, EncodedRange, Ts};
 use pitr_restore_worker::engine::{Engine, EngineCf, EngineError, EngineOp};
 use pitr_restore_worker::restore::Versions;
+use pitr_timeline::volumes_read::VolumesRead;
 use pitr_timeline::{CheckedState, LogSource};
+use pitr_volume::guard;
 
 use super::partition_cache::PartitionCache;
 use super::{Options, PastData, Selection};
@@ -79,6 +81,7 @@ impl View {
             cache: self.data.cache.clone(),
             moment: self.plan().restored,
             replaced: self.replaced.clone(),
+            volumes: self.plan().volumes().clone(),
         });
         let serving = self.cluster.serve(listener, advertised, security, past);
         let served = self.data.while_read(serving).await;
@@ -92,15 +95,24 @@ struct Reader {
     cache: Arc<PartitionCache>,
     moment: Ts,
     replaced: Vec<(EncodedKey, Vec<u8>)>,
+    volumes: Arc<VolumesRead>,
 }
 
 impl Reader {
-    /// Writes the replaced values of a partition as the newest versions. They are gone whenever it was removed from the cache.
+    /// Writes the replaced values and the guards of a partition as the newest versions. They are gone whenever it was removed from the cache.
     fn write_replaced(&self, partition: &EncodedRange) -> Result<(), EngineError> {
         let engine = self.store.engine();
+        // A client of JuiceFS reads the settings first, so its volume is known before it reads a guard.
+        let volumes = self.volumes.with_bucket();
+        let guards: Vec<_> = volumes
+            .iter()
+            .flat_map(|volume| guard::pairs_of_view(volume))
+            .map(|(key, value)| (EncodedKey::encode(&key), value.to_vec()))
+            .collect();
         for (key, value) in self
             .replaced
             .iter()
+            .chain(&guards)
             .filter(|(key, _)| partition.contains(key.as_bytes()))
         {
             let key = data_key(key.at(self.moment).as_bytes());

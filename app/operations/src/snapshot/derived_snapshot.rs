@@ -257,7 +257,8 @@ fn describe(
 
 /// No log continues from a long-term state, so a snapshot of it would serve no other point in time.
 fn only_long_term(plan: &CheckedState) -> Failure {
-    let (at, shown) = (plan.restored, time::line(plan.restored));
+    let at = time::argument(plan.restored);
+    let shown = time::line(plan.restored);
     let what = format!("the log cannot restore {shown}, which exists only as a long-term state");
     Failure::new(Code::OutsideWindow, what)
         .at(&plan.slices.uri)

@@ -125,12 +125,13 @@ pub async fn verify_in_log(
             "the long-term state of this time is damaged: {}",
             damage.what
         );
+        let exact = time::argument(at);
         return Err(Failure::new(Code::ArchiveDamaged, what)
             .at(format!("{} in {}", damage.object, timeline.info().uri))
             .effect("restores depend on the log, which still has this time")
             .action(advice![
                 "create the state again with ",
-                command!["keep", "NAME", "--only", "--at {at}", Archive]
+                command!["keep", "NAME", "--only", "--at {exact}", Archive]
             ]));
     }
     Ok(())

@@ -35,7 +35,7 @@ impl Promoter<'_> {
                 .end_of_log(timeline, position, at, Some(state.volumes.clone()))
                 .await?;
             if Some(end) > latest {
-                ways.push(format!("`--at {end} --accept-doubts` applies the log up to {} without correcting the standby", time::show(end).local));
+                ways.push(format!("`--at {} --accept-doubts` applies the log up to {} without correcting the standby", time::argument(end), time::show(end).local));
             }
         }
         let later = state.at().filter(|position| Some(*position) > latest);
@@ -52,11 +52,13 @@ impl Promoter<'_> {
                 self.follow_log(timeline, latest, false).await?;
             }
             ways.push(format!(
-                "`--at {latest}` promotes it at {}, the latest earlier time that is intact{loss}",
+                "`--at {}` promotes it at {}, the latest earlier time that is intact{loss}",
+                time::argument(latest),
                 time::show(latest).local
             ));
         }
         if matches!(obstacle, Obstacle::Inexact(_)) {
+            let at = time::argument(at);
             ways.push(format!("`--at {at} --accept-doubts` promotes it without the unlogged changes, as a restore would"));
         } else {
             ways.push("`-s COPY` reads a copy of the archive".to_owned());

@@ -137,7 +137,8 @@ impl Promoter<'_> {
                     local(position)
                 ),
                 format!(
-                    "`--at {latest}` promotes the history of the archive, and `--without-archive` that of the standby"
+                    "`--at {}` promotes the history of the archive, and `--without-archive` that of the standby",
+                    time::argument(latest)
                 ),
             ));
         }
@@ -149,7 +150,8 @@ impl Promoter<'_> {
                     local(seen)
                 ),
                 format!(
-                    "specify a complete copy of the archive with `-s`, or accept the loss with `--at {latest}`"
+                    "specify a complete copy of the archive with `-s`, or accept the loss with `--at {}`",
+                    time::argument(latest)
                 ),
             )),
             _ => Ok(self

@@ -87,7 +87,7 @@ impl Catalog {
                 ending.change.as_str(),
                 time::show(ending.at).local,
                 storage::quoted(&name),
-                table.last
+                time::argument(table.last)
             ))
         };
         let mut warnings: Vec<_> = lost
@@ -99,7 +99,7 @@ impl Catalog {
             warnings.push(format!(
                 "{} more were dropped or truncated, which `tables ls --deleted` lists; `--at {}` is before all of them",
                 lost.len() - MAX_NAMED_IDS,
-                oldest.last
+                time::argument(oldest.last)
             ));
         }
         warnings

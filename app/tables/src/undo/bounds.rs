@@ -38,8 +38,9 @@ impl NearMisses {
         let last = self.last.map(|at| (at, "just after", "--until", at));
         let warning = |(at, side, flag, bound)| {
             format!(
-                "the transaction of {} is not undone, because it committed {side} `{flag}`. To include it, specify `{flag} {bound}`",
-                time::line(at)
+                "the transaction of {} is not undone, because it committed {side} `{flag}`. To include it, specify `{flag} {}`",
+                time::line(at),
+                time::argument(bound)
             )
         };
         first.into_iter().chain(last).map(warning).collect()

@@ -31,6 +31,7 @@ pub(super) async fn select(
     };
     let (mut tables, mut judgement, mut warnings) =
         (BTreeMap::new(), Judgement::default(), Vec::new());
+    let mut lost_rows = None;
     for name in &names {
         let selected = catalog.newest(name).await?;
         if selected.tables.iter().all(|table| !table.info.has_rows()) {
@@ -78,15 +79,21 @@ pub(super) async fn select(
             if name.table.is_some() {
                 return Err(Failure::new(Code::TableChangedSince, what));
             }
-            warnings.push(format!(
+            let what = format!(
                 "{what}, and its earlier rows are not restored; `tikv-pitr tables export` gets them"
-            ));
+            );
+            lost_rows.get_or_insert_with(|| {
+                Failure::new(Code::RowsNotVerified, &what)
+                    .effect("the file undoes only the changes of the other tables")
+            });
+            warnings.push(what);
         }
     }
     let tables: Vec<_> = tables.into_values().collect();
     if let Some(refusal) = judgement.doubt.as_ref().filter(|_| tables.is_empty()) {
         return Err(refusal.clone());
     }
+    judgement.add_doubt(lost_rows);
     judgement.warnings.extend(warnings);
     Ok((tables, judgement))
 }

@@ -155,10 +155,13 @@ fn show_deleted(folders: &FolderDeletions, start: Start) {
         } else if may_be_cut {
             format!(
                 "To recover what it contained then, use `--at {}`",
-                folder.whole_until()
+                time::argument(folder.whole_until())
             )
         } else {
-            format!("To recover all of it, use `--at {}`", folder.whole_until())
+            format!(
+                "To recover all of it, use `--at {}`",
+                time::argument(folder.whole_until())
+            )
         };
         output::say(&format!(
             "note: the folder {:?} of the JuiceFS volume {:?} was deleted at {}; the deletion of its contents started at {}. {remedy}",

@@ -4,13 +4,11 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use pitr_archive::Env;
 use pitr_cluster::net::pd_address;
 use pitr_daemon::config::SecurityConfig;
 use pitr_failure::{Exit, Failure};
 use pitr_foundation::cluster::Cluster;
 use pitr_foundation::storage::quoted;
-use pitr_foundation::time::Point;
 use pitr_foundation::{StorageUrl, time};
 use pitr_standby::cluster::SourceCluster;
 use pitr_standby::state::State;
@@ -108,12 +106,8 @@ pub(super) async fn run(args: Args) -> Outcome {
         .then(|| args.writer.open(&url))
         .transpose()
         .map_err(pitr_standby::archive_unreadable)?;
-    if let (Some(source), Some(Ok(Point::Tso(ts))), false) = (
-        &source,
-        args.at.as_deref().map(Point::parse),
-        args.accept_doubts,
-    ) {
-        Box::pin(rounded::refuse(&source.storage, &Env::default(), ts)).await?;
+    if let Some(source) = &source {
+        Box::pin(rounded::refuse(&source.storage, args.at.as_deref())).await?;
     }
     let options = PromoteOptions {
         source,

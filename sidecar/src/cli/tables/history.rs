@@ -179,7 +179,8 @@ impl fmt::Display for Columns {
 /// The printed TSO and time would each exclude the commit at one end of a period.
 fn bounds(committed: &time::Shown) -> String {
     let at = committed.ts();
-    format!("  --since {} --until {at}", at.prev())
+    let [since, until] = [at.prev(), at].map(time::argument);
+    format!("  --since {since} --until {until}")
 }
 
 impl fmt::Display for Line {

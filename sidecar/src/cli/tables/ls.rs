@@ -147,7 +147,11 @@ impl Line {
 
 impl fmt::Display for Line {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let arguments = format!("{} --at {}", shell_word(&self.name), self.at.tso);
+        let arguments = format!(
+            "{} --at {}",
+            shell_word(&self.name),
+            time::argument(self.at.ts())
+        );
         write!(f, "{:<48}  {}", one_line(&arguments), self.kind)?;
         if let Some(ended) = &self.ended {
             write!(f, ", {} at {}", self.state, ended.to_second())?;

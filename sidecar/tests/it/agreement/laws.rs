@@ -347,7 +347,7 @@ fn a_promotion_does_what_its_dry_run_and_its_advice_say() {
     causes::dated_difference(&scene);
     let at = scene.within.at.to_string();
     promote(&standbys[1], &["--at", &at])
-        .fails_with(11, &[&format!("`--at {at} --accept-doubts`")]);
+        .fails_with(11, &["`--at ", &format!("{at} --accept-doubts`")]);
     let accepted = promote(&standbys[1], &["--at", &at, "--accept-doubts"]);
     assert!([0, 23].contains(&accepted.code), "{}", accepted.stderr);
     for standby in &standbys {

@@ -286,7 +286,8 @@ impl Run<'_> {
             changes = changes.rewind(earlier, |inode| history.is_returned_to(inode, at));
         }
         if transient > 0 && !target.is_rollback {
-            let (since, volume) = (target.period()[0], quoted(volume));
+            let since = time::argument(target.period()[0]);
+            let volume = quoted(volume);
             self.warn(&advice![
                 "names that were both created and deleted during the burst are not restored ({transient}). ",
                 command!["volumes find", "'*' --deleted --since {since} --volume {volume}", Archive],

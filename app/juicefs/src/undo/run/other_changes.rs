@@ -90,7 +90,8 @@ impl Run<'_> {
         }
         tally.added += found.tally.added;
         tally.kept += found.tally.kept;
-        let (typed, since) = (&self.request.path, found.since);
+        let typed = &self.request.path;
+        let since = time::argument(found.since);
         let (path, volume) = (quoted(&typed.to_string()), quoted(&self.search.volume));
         let (count, listed) = (found.tally.added + found.tally.kept, found.listed.len());
         if count > MAX_OTHER_CHANGES as u64 {
@@ -101,7 +102,7 @@ impl Run<'_> {
             ]);
         }
         if count > 0 {
-            let then = time::line(since);
+            let then = time::line(found.since);
             self.note(&advice![
                 "other changes stay ({count}), because they may be valid work. To make {typed} exactly as it was at {then}, which moves added files aside, see the plan of ",
                 command!["volumes undo", "{path} --since {since} --exact --volume {volume}", Archive]
@@ -172,6 +173,7 @@ impl Run<'_> {
         let volume = quoted(&self.search.volume);
         for (path, at) in found.iter().take(MAX_LATE_WRITES) {
             let word = quoted(&path.to_string());
+            let at = time::argument(*at);
             self.warn(&advice![
                 "{path} was written during the burst, and comes back as it was before. For its last version, run ",
                 command!["volumes recover", "{word} --at {at} --volume {volume} --to DIR", Archive]

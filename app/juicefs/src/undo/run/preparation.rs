@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use pitr_failure::{Failure, advice, command};
 use pitr_foundation::storage::quoted;
+use pitr_foundation::time;
 
 use super::Run;
 use crate::contents::check::State;
@@ -56,7 +57,7 @@ impl Run<'_> {
                 quoted(&self.request.path.to_string()),
                 quoted(&self.search.volume),
             );
-            let at = target.period()[0];
+            let at = time::argument(target.period()[0]);
             self.note(&advice![
                 "the bucket retains the `hidden` contents. `--yes` undeletes them for the time of the copy, like ",
                 command!["volumes undelete", "{path} --volume {volume} --at {at}", Archive]
