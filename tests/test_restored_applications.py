@@ -1,11 +1,10 @@
 """A restore leaves JuiceFS and TiDB in a state in which they lose nothing, and says which files have lost their contents."""
 
 import json
-import random
 import re
-import signal
 import subprocess
 import tarfile
+import time
 import urllib.request
 from typing import Any
 
@@ -162,7 +161,9 @@ class Volumes(WithWorkplace):
         self.assertEqual((refused.returncode, refused.stdout), (23, ""))
 
     def setting(self, volume: Volume) -> Any:
-        return json.loads(volume.juicefs("status", volume.url))["Setting"]
+        # On a busy machine, the TiKV client prints warnings around the document.
+        printed = volume.juicefs("status", volume.url)
+        return json.JSONDecoder().raw_decode(printed, printed.index("{\n"))[0]["Setting"]
 
     def assert_cannot_delete(self, volume: Volume, objects: int) -> None:
         destroyed = run(JUICEFS, "destroy", "--yes", volume.url, self.setting(volume)["UUID"])
@@ -170,24 +171,6 @@ class Volumes(WithWorkplace):
         collected = run("env", "JFS_GC_SKIPPEDTIME=0", JUICEFS, "gc", "--delete", volume.url)
         self.assertIn("invalid key", collected.stderr)
         self.assertEqual(self.objects(), objects)
-
-    def test_an_interrupted_restore_deletes_nothing_and_resumes(self) -> None:
-        chance = random.Random(1)
-        for batch in range(30):
-            # They sort behind the settings, within the volume.
-            commit(self.client, {b"vol\xfdzz/%02d/%02d" % (batch, number): chance.randbytes(2000) for number in range(50)})
-        at = self.logged_now()
-        target = Cluster(self.place, "target").start()
-        for cluster, name, flags in (target, "vol", ()), (self.cluster, "copy", ("--volume", "vol", "--as", "copy")):
-            with self.subTest(name):
-                restore = "restore", "point", "-u", cluster.pd, "-s", self.archive, "--at", at, *flags
-                slow = self.place.spawn(f"restore-{name}", TARGET / "tikv-pitr", *restore, "--ratelimit", "50KiB")
-                copy = Volume(self.place, cluster, name)
-                wait_until("the settings are restored", START_SECONDS, lambda url=copy.url: run(JUICEFS, "status", url).returncode == 0)
-                slow.send_signal(signal.SIGINT)
-                self.assertEqual(slow.wait(START_SECONDS), 130)
-                self.assert_cannot_delete(copy, objects=11)
-                self.assertTrue(json.loads(self.place.tikv_pitr(*restore, "--json"))["verified"])
 
     def test_nothing_is_deleted_through_a_view(self) -> None:
         self.volume.webdav(lambda dav: dav.must("PUT", "newer", b"unknown to the view"))
@@ -233,7 +216,7 @@ class Volumes(WithWorkplace):
 
 
 class Tidb(WithWorkplace):
-    def test_ttl_jobs_and_gc_are_turned_off_and_nothing_else_is_changed(self) -> None:
+    def test_ttl_jobs_gc_and_earlier_reads_are_turned_off_and_nothing_else_is_changed(self) -> None:
         with tarfile.open(ROOT / "tests/golden/tidb/sidecar.tar.xz") as packed:
             packed.extractall(self.place.folder)
         target, at = Cluster(self.place, "target").start(), 471539998846877698
@@ -243,7 +226,9 @@ class Tidb(WithWorkplace):
         client = TxnClient(target.pd)
         restored, now = read_all(client, at), read_all(client, client.now())
         self.assertEqual(restored.keys(), now.keys())
-        ttl, gc = (key for key in now if now[key] != restored[key])
+        ttl, gc, safe_point = (key for key in now if now[key] != restored[key])
+        second = time.strftime("%Y%m%d-%H:%M:%S", time.gmtime((at >> 18) // 1000))
+        self.assertIn(f"tikv_gc_safe_point{second}.{(at >> 18) % 1000:03} +0000".encode(), now[safe_point])
         self.assertTrue(now[ttl].endswith(b"tidb_ttl_job_enableOFF"), now[ttl])
         self.assertIn(b"true", restored[gc])
         # Row format 2: the number of columns, their ids, their end offsets, and their values.

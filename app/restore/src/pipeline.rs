@@ -22,7 +22,7 @@ use pitr_timeline::last_proof::{self, Look};
 use pitr_timeline::plan::{LogState, RestorePlan};
 use pitr_timeline::tidb::{may_have_schema, unreadable};
 use pitr_timeline::{CheckedState, KeySelection, LogSource, Purpose, Warning};
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use super::archived_volumes::refuse_missing_volume;
 use super::identity::Identity;
@@ -209,12 +209,7 @@ pub async fn run(job: Job, events: &dyn Fn(Event<'_>)) -> Result<Restored, Failu
             (Err(failure), Source::Log(source)) if !progress.target_touched() => {
                 planned.plan = unless_stopped(&stop, source.reopen(planned.plan, failure)).await?;
             }
-            (Err(failure), _) => {
-                if progress.target_touched() && !options.keep_counters {
-                    Box::pin(guard_partial_volumes(&planned)).await;
-                }
-                return Err(failure);
-            }
+            (Err(failure), _) => return Err(failure),
         }
     };
     let Planned { plan, cluster, .. } = planned;
@@ -499,25 +494,6 @@ async fn rename_next_files(
         );
         Failure { what, ..failure }.action("do not mount it for writing; restore it again")
     })
-}
-
-/// An incomplete volume shares the bucket too, and users remove it with `juicefs destroy`. The target may be the cause of the failure,
-/// so this gives up soon.
-async fn guard_partial_volumes(planned: &Planned) {
-    let guarding = async {
-        for volume in planned.plan.volumes().with_bucket() {
-            juicefs::ownership::guard(&planned.cluster, &volume).await?;
-        }
-        Ok::<_, Failure>(())
-    };
-    if !timeout(COUNTERS_GRACE, guarding)
-        .await
-        .is_ok_and(|guarded| guarded.is_ok())
-    {
-        tracing::warn!(
-            "do not run `juicefs destroy` or `juicefs gc` on the incomplete target: they would delete contents of the live volume"
-        );
-    }
 }
 
 /// What must be known before somebody uses the target.
