@@ -33,7 +33,8 @@ class Audits(WithWorkplace):
     def setUp(self) -> None:
         super().setUp()
         self.it = it = Months(self.place)
-        it.sidecar.config.write_text('unlogged-check-interval = "0s"\n' + it.sidecar.config.read_text())
+        # Otherwise a check of `serve` may find a hidden write before the command under test does.
+        it.sidecar.config.write_text('unlogged-check-interval = "0s"\nverify-restore-interval = "0s"\n' + it.sidecar.config.read_text())
         it.write({STATIC: b"old", MONTH_KEY: b"0"})
         it.start_log()
         it.serve()

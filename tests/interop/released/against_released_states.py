@@ -68,7 +68,7 @@ class Downgrade(unittest.TestCase):
             self.skipTest("this release has no long-term states")
         it, copy = Months(self.place, program=self.released), f"local://{self.place.path('copy')}"
         # `verify live` has to be the first to find the hidden writes.
-        it.sidecar.config.write_text('unlogged-check-interval = "0s"\n' + it.sidecar.config.read_text())
+        it.sidecar.config.write_text('unlogged-check-interval = "0s"\nverify-restore-interval = "0s"\n' + it.sidecar.config.read_text())
         it.keep_a_quarter()
         for month, writer, reader in (4, CURRENT, self.released), (5, self.released, CURRENT):
             it.program = writer
