@@ -48,11 +48,9 @@ impl CloudAccess {
         let given = self
             .given_place
             .as_ref()
-            .and_then(|place| place.to_backend().ok());
-        if let Some(mut given) = given
-            && is_same_place(&given, &storage)
-            && !has_credentials(&storage)
-        {
+            .and_then(|place| place.to_backend().ok())
+            .filter(|given| is_same_place(given, &storage) && !has_credentials(&storage));
+        if let Some(mut given) = given {
             for (to, from) in credentials(&mut storage)
                 .into_iter()
                 .zip(credentials(&mut given))
