@@ -147,6 +147,26 @@ class Volumes(WithWorkplace):
         refused = volumes("undo", "/photos", "--yes")
         self.assertEqual((refused.returncode, refused.stdout), (23, ""), refused.stderr)
 
+    def test_a_search_that_skips_a_gap_after_its_start_is_unproven(self) -> None:
+        metas = self.place.path("archive/v1/backupmeta")
+        earlier = set(metas.iterdir())
+        self.delete_photos(self.volume, remaining=1)
+        self.logged_now()
+        lost = set(metas.iterdir()) - earlier
+        commit(self.client, {b"app/later": b"its meta names the lost one"})
+        self.logged_now()
+        for meta in lost:
+            meta.unlink()
+        self.place.tikv_pitr("snapshot", "create", "-u", self.cluster.pd, "-s", self.archive)
+        self.logged_now()
+        self.place.tikv_pitr("gaps", "-s", self.archive, ends=(0, 22))
+
+        find = TARGET / "tikv-pitr", "volumes", "find", "kept", "--since", f"0{self.before}", "--until=latest", "-s", self.archive, "--json"
+        for flags, code in ((), 23), (("--accept-doubts",), 0):
+            found = run(*find, *flags)
+            self.assertEqual((found.returncode, json.loads(found.stdout)["path"]), (code, "/kept"), found.stderr)
+            self.assertIn("changes are missing before it", found.stderr)
+
     def test_after_a_range_delete_readers_exit_with_23_and_nothing_is_undeleted(self) -> None:
         def volumes(at: int, *words: object) -> "subprocess.CompletedProcess[str]":
             return run(TARGET / "tikv-pitr", "volumes", *words, "--volume", "vol", "--at", at, "-s", self.archive, "--json")

@@ -2,11 +2,25 @@
 
 use pitr_archive::verdict::{Cause, Gap};
 use pitr_archive::{Archive, strays};
-use pitr_failure::{Advice, NextCommand, advice, command};
+use pitr_failure::{Advice, Code, Failure, NextCommand, advice, command};
 use pitr_format::catalog::{UnloggedChange, UnloggedKind};
 use pitr_format::object_name::REPLICATION_STATE;
 use pitr_format::{EncodedRange, Ts, difference, r_keys};
 use pitr_foundation::{ranges, time};
+
+/// The outcome of a command that has read a period only from `start`, because a gap lies between `--since` and that.
+pub fn skipped_gap(start: Ts) -> Failure {
+    let what = format!(
+        "the archive lacks changes between `--since` and {}",
+        time::line(start)
+    );
+    Failure::new(Code::Unproven, what)
+        .effect("only the time after the gap was read")
+        .action(format!(
+            "specify `--since {}`, or an `--until` before the gap; with `--accept-doubts`, the exit code is 0",
+            time::argument(start)
+        ))
+}
 
 /// What a gap is, and when it was.
 pub fn describe(gap: &Gap) -> String {

@@ -1,5 +1,7 @@
 //! Flags and output that `volumes ls`, `find` and `history` share.
 
+use std::sync::OnceLock;
+
 use pitr_failure::{Code, Failure};
 use pitr_foundation::juicefs::range_of;
 use pitr_foundation::time;
@@ -8,7 +10,7 @@ use pitr_juicefs::diff::Differences;
 use pitr_juicefs::model::volumes;
 use pitr_juicefs::search::Archived;
 use pitr_operations::past::Access;
-use pitr_timeline::{KeySelection, LogSource, Trust};
+use pitr_timeline::{KeySelection, LogSource, Trust, doubts};
 
 use super::args::OutputArgs;
 use super::diff::{FileType, shell_word};
@@ -62,6 +64,9 @@ pub(super) struct Interval {
     to: Option<String>,
     #[command(flatten)]
     present: PresentArgs,
+    /// Set if a gap lies between `--since` and the start of the search.
+    #[arg(skip)]
+    skipped_gap: OnceLock<Failure>,
 }
 
 impl Interval {
@@ -111,17 +116,24 @@ impl Interval {
                 "warning: only the time since {} is searched, because changes are missing before it; `--until` selects an earlier period",
                 time::line(log.moments()[0])
             ));
+            if asked.is_some() && !volume.past.accepts_doubts() {
+                self.skipped_gap
+                    .get_or_init(|| doubts::skipped_gap(log.moments()[0]));
+            }
         }
         let start = archived.start_of(&log, from);
         Ok((name, log, start))
     }
 
-    /// Returns the outcome of a search in `log`, which also needs the latest changes.
+    /// Returns the outcome of a search in `log`, which has to cover the whole requested period.
     pub fn judge(&self, volume: &ArchivedVolume, log: &Differences, searched: Outcome) -> Outcome {
         let end = log.moments()[1];
-        let reached = self
-            .present
-            .require_reached(end, volume.past.accepts_doubts());
+        let reached = match self.skipped_gap.get() {
+            Some(failure) => Err(failure.clone()),
+            None => self
+                .present
+                .require_reached(end, volume.past.accepts_doubts()),
+        };
         match judge(&log.trust_at(end), searched) {
             Ok(exit) => reached.map(|()| exit),
             Err(failure) => Err(absence(failure, reached)),

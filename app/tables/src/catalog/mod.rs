@@ -47,6 +47,7 @@ pub struct Catalog {
     source: Source,
     options: Options,
     period: [Ts; 2],
+    skips_gap: bool,
     data: Option<Arc<PastData>>,
     job_data: Option<Arc<PastData>>,
     backup: Option<Arc<TableBackup>>,
@@ -79,6 +80,7 @@ impl Catalog {
         for part in data.iter().chain(&opened.jobs) {
             judgement.merge(Judgement::of_catalog(part.plan()));
         }
+        judgement.is_unproven |= opened.skips_gap;
         let warnings = &mut judgement.warnings;
         warnings.retain(|warning| !opened.warnings.contains(warning));
         warnings.extend(opened.warnings);
@@ -97,6 +99,7 @@ impl Catalog {
             source,
             options: options.clone(),
             period,
+            skips_gap: opened.skips_gap,
             data,
             job_data: opened.jobs,
             backup,
@@ -109,6 +112,11 @@ impl Catalog {
     /// The first and the last point in time. The first may be later than was asked for, with a warning.
     pub fn period(&self) -> [Ts; 2] {
         self.period
+    }
+
+    /// Whether a gap lies between the time of [`Since::At`] and the [period](Catalog::period).
+    pub fn skips_gap(&self) -> bool {
+        self.skips_gap
     }
 
     /// What its user has to know.

@@ -48,6 +48,8 @@ pub enum Since {
 /// The keys of the catalog, from the snapshot at or before the start of a period.
 pub(super) struct Opened {
     pub period: [Ts; 2],
+    /// A gap lies between the start that the user has specified and `period`.
+    pub skips_gap: bool,
     /// The databases, tables and counters. `None` if only a backup of BR is read.
     pub data: Option<Arc<PastData>>,
     /// The jobs. `None` if no log is read.
@@ -114,6 +116,7 @@ impl Source {
         }
         let mut opened = result?;
         let [from, _] = opened.period;
+        opened.skips_gap = matches!(since, Since::At(_)) && from > first;
         if from > asked {
             let from = time::line(from);
             warnings.push(format!(
@@ -178,6 +181,7 @@ impl Source {
         };
         Ok(Opened {
             period,
+            skips_gap: false,
             data,
             jobs,
             backup,

@@ -5,7 +5,7 @@ use std::fmt;
 use pitr_failure::{Advice, Exit, Failure};
 use pitr_foundation::time::Point;
 use pitr_tables::{Catalog, Since, Source};
-use pitr_timeline::When;
+use pitr_timeline::{When, doubts};
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -81,6 +81,9 @@ pub(super) fn finish(
     present: &PresentArgs,
 ) -> Result<Exit, Failure> {
     doubt.map_or(Ok(()), Err)?;
+    if catalog.skips_gap() && !past.accepts_doubts() {
+        return Err(doubts::skipped_gap(catalog.period()[0]));
+    }
     present.require_reached(catalog.period()[1], past.accepts_doubts())?;
     Ok(Exit::Ok)
 }
