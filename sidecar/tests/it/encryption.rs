@@ -326,7 +326,7 @@ fn nothing_is_open_to_others_and_what_was_decrypted_is_private() {
 }
 
 #[test]
-fn no_object_of_an_encrypted_log_shows_a_key() {
+fn no_object_of_an_encrypted_archive_shows_a_key() {
     let (cluster, archive, key) = (Cluster::start(), Storage::new(), KeyFile::new(1));
     let (client, flags) = (Client::of(&cluster), ["--master-key", &key.url()]);
     cluster.log_start_with(&archive.url(), &flags).json();
@@ -339,6 +339,19 @@ fn no_object_of_an_encrypted_log_shows_a_key() {
     let at = client.now();
     cluster.wait_checkpoint(at);
     sidecar.stop();
+
+    on(
+        &archive,
+        &["snapshot", "create", "--from-archive", "--json"],
+        &flags,
+    )
+    .json();
+    on(
+        &archive,
+        &["keep", "state", "--only", "--at", "latest", "--json"],
+        &flags,
+    )
+    .json();
 
     for file in files_below(archive.dir()) {
         let bytes = std::fs::read(&file).unwrap();

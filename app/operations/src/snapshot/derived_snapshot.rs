@@ -17,6 +17,7 @@
 pub mod growth;
 pub(crate) mod new_files;
 mod publish;
+pub(crate) mod short_bounds;
 mod unchanged;
 
 use std::path::PathBuf;
@@ -177,6 +178,16 @@ async fn make_of(
     let report = outcome.map_err(unfinished)?.report;
     let written = std::mem::take(&mut *target.written.lock());
     let (mut files, mut digests) = (written.files, unchanged.digests);
+    if key.is_some() {
+        let of_files = referenced
+            .iter()
+            .flat_map(|file| [&file.start_key, &file.end_key]);
+        let of_ranges = timeline
+            .ranges()
+            .iter()
+            .flat_map(|(start, end)| [start, end]);
+        short_bounds::shorten(&mut files, of_files.chain(of_ranges).cloned());
+    }
     files.extend(referenced.iter().cloned());
     digests.merge(written.digests);
     // By the list that readers get: a file that is missing there, or is there twice, is noticed.

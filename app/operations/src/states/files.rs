@@ -23,6 +23,7 @@ use pitr_restore_worker::target::{Target, TargetError, TargetRegion};
 use pitr_timeline::{CheckedState, Writing, summary};
 
 use crate::snapshot::derived_snapshot::new_files::SnapshotFolder;
+use crate::snapshot::derived_snapshot::short_bounds;
 
 /// One changed key costs a whole group of files, so a state has at least this many, within the following bounds.
 const GROUPS: u64 = 256;
@@ -102,6 +103,11 @@ pub(super) async fn write(
     }
 
     let mut files = written.files;
+    if target.folder.key.is_some() {
+        let shared_files = target.shared.iter().flat_map(|group| &group.files);
+        let limits = shared_files.flat_map(|file| [&file.start_key, &file.end_key]);
+        short_bounds::shorten(&mut files, limits.cloned());
+    }
     let new_bytes = files.iter().map(|file| file.size).sum();
     let shared_files = target.shared.into_iter().flat_map(|group| group.files);
     files.extend(shared_files.map(|file| File {

@@ -142,8 +142,9 @@ impl Target for SnapshotFolder {
                 sha256,
                 content,
             } = described.map_err(|error| TargetError::new(Class::Permanent, error))?;
-            // The same in each attempt. BR finds the file of the other column family by it.
-            let start_hash = hex::encode(Sha256::digest(&start));
+            // The same in each attempt. BR finds the file of the other column family by it. Without the data key, it would confirm a guess.
+            let secret = self.key.as_ref().map_or(&[][..], DataKey::reveal);
+            let start_hash = hex::encode(Sha256::digest([secret, &start[..]].concat()));
             let name = format!("{}/{start_hash}_{cf}.sst", self.run);
             let size = content.len();
             let path = format!("{}{name}", self.folder);
