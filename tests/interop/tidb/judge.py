@@ -126,7 +126,7 @@ class Judge:
     @contextlib.contextmanager
     def export(self, state: State, format: str) -> Iterator[tuple[Dump, list[Any]]]:
         with tempfile.TemporaryDirectory(prefix="tikv-pitr-export-") as folder:
-            at = ["--at", state.at] if state.at else []
+            at = ["--at", f"0{state.at}"] if state.at else []
             report = self.tables("export", name_of(state), "--to", f"{folder}/out", "--format", format, *at)
             yield Dump(pathlib.Path(folder) / "out"), report
 
@@ -162,7 +162,7 @@ class Judge:
         def check(state: State) -> None:
             assert state.database
             with self.checking(f"ls {state.name} ({state.label}; {state.at})"):
-                listed = [(line["table"], line["kind"]) for line in self.tables("ls", quoted(state.name), "--at", state.at) if line["kind"] != "database"]
+                listed = [(line["table"], line["kind"]) for line in self.tables("ls", quoted(state.name), "--at", f"0{state.at}") if line["kind"] != "database"]
                 same("the tables", sorted((name, table.kind.split()[-1].lower()) for name, table in state.database.tables.items()), sorted(listed))
 
         self.for_each((state for state in self.states if state.at and state.database and not state.table and " steps" not in state.label), check)
@@ -238,7 +238,7 @@ class Judge:
             if filled.label == "filled":
                 with self.checking(f"undo in {filled.name}"), tempfile.TemporaryDirectory(prefix="tikv-pitr-undo-") as folder:
                     file = pathlib.Path(folder) / "undo.sql"
-                    total = self.tables("undo", name_of(filled), "--to", file, "--since", filled.at, "--until", ends[filled.name])[-1]
+                    total = self.tables("undo", name_of(filled), "--to", file, "--since", f"0{filled.at}", "--until", f"0{ends[filled.name]}")[-1]
                     same("the conflicts", 0, total["conflicts"])
                     with Session(port, "time_zone = '+05:00'") as session:
                         session.run(file.read_bytes())
