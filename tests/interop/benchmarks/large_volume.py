@@ -86,7 +86,7 @@ def measure_bursts(volume: LoggedVolume, folder: str, victims: int, since: int) 
     """Elapsed seconds, because a user waits for them. The last burst has overwritten files in `folder`; a snapshot precedes `since`."""
     for name, args in ("the volume", ()), ("the volume, from a snapshot", ("--since", since)), ("its folder", (folder,)):
         began = time.monotonic()
-        _, memory, burst = measure(volume, "volumes", "history", "--bursts", "--wait=0s", *args)
+        _, memory, burst = measure(volume, "volumes", "history", "--bursts", "--wait=0s", "--accept-doubts", *args)
         assert (burst["folder"], burst["overwritten"]) == (folder, {"files": victims, "bytes": victims}), burst
         yield f"burst in {name}", time.monotonic() - began, memory
 
