@@ -206,7 +206,7 @@ class Checker:
             return
         day, hour, store, schema, min_ts, _ = parts.groups()
         seconds = (group["max_ts"] >> 18) // 1000
-        time = datetime.datetime.fromtimestamp(seconds, datetime.timezone.utc)
+        time = datetime.datetime.fromtimestamp(seconds, datetime.UTC)
         self.expect(name, "directory", f"{day}/{hour}", time.strftime("%Y%m%d/%H"))
         self.expect(name, "store id in the name", store, str(meta["store_id"]))
         self.expect(name, "min_ts in the name", min_ts, str(group["min_ts"]))

@@ -11,11 +11,15 @@ from interop.launchers.programs import ABSENT
 
 GO = """#!/usr/bin/env bash
 case "$1 $2" in
-'env GOVERSION') echo go1.26.0 ;;
+'env GOVERSION') echo go1.27.0 ;;
 'env GOPROXY') echo "$GOPROXY" ;;
 list*) echo "$GOPROXY" >>"$HOME/requests"; [ -z "$DOWNLOAD_ERROR" ] || { echo "$DOWNLOAD_ERROR" >&2; exit 1; } ;;
 build*) [ -z "$BUILD_ERROR" ] || { echo "$BUILD_ERROR" >&2; exit 1; }; touch "${@: -2:1}" ;;
 esac
+"""
+MICROMAMBA = """#!/usr/bin/env bash
+while [ "$1" != --prefix ]; do shift; done
+install -D "$HOME/go" "$2/bin/go"
 """
 REGISTRY = "http://127.0.0.1:9"
 READING = f"github.com/pingcap/tidb@v1.1.0: reading {REGISTRY}/github.com/pingcap/tidb/@v/v1.1.0.zip"
@@ -26,8 +30,9 @@ class Peers(unittest.TestCase):
         folder = tempfile.TemporaryDirectory()
         self.addCleanup(folder.cleanup)
         self.home = pathlib.Path(folder.name)
-        (self.home / "go").write_text(GO)
-        (self.home / "go").chmod(0o755)
+        for name, script in ("go", GO), ("micromamba", MICROMAMBA):
+            (self.home / name).write_text(script)
+            (self.home / name).chmod(0o755)
 
     def interop(self, *arguments: str, **variables: str) -> subprocess.CompletedProcess[str]:
         environment = {"HOME": str(self.home), "PATH": f"{self.home}:{os.environ['PATH']}", "GOPROXY": f"{REGISTRY},direct"} | variables

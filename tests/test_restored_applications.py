@@ -18,7 +18,7 @@ from harness.workplace import JUICEFS, ROOT, START_SECONDS, TARGET, wait_until
 FILES = [f"/photos/{number}" for number in range(10)]
 
 
-def run(*command: object) -> "subprocess.CompletedProcess[str]":
+def run(*command: object) -> subprocess.CompletedProcess[str]:
     return subprocess.run([str(word) for word in command], capture_output=True, text=True, timeout=START_SECONDS)
 
 
@@ -133,7 +133,7 @@ class Volumes(WithWorkplace):
         self.logged_now()
         self.sidecar.stop()
 
-        def volumes(*words: object) -> "subprocess.CompletedProcess[str]":
+        def volumes(*words: object) -> subprocess.CompletedProcess[str]:
             return run(TARGET / "tikv-pitr", "volumes", *words, "-s", self.archive, "--wait=0s", "--json")
 
         recover = "recover", "/photos/0", "--juicefs", JUICEFS, "--to"
@@ -168,7 +168,7 @@ class Volumes(WithWorkplace):
             self.assertIn("changes are missing before it", found.stderr)
 
     def test_after_a_range_delete_readers_exit_with_23_and_nothing_is_undeleted(self) -> None:
-        def volumes(at: int, *words: object) -> "subprocess.CompletedProcess[str]":
+        def volumes(at: int, *words: object) -> subprocess.CompletedProcess[str]:
             return run(TARGET / "tikv-pitr", "volumes", *words, "--volume", "vol", "--at", at, "-s", self.archive, "--json")
 
         self.client.call("KvDeleteRange", b"app/", start_key=b"app/", end_key=b"app0")

@@ -22,7 +22,7 @@ LISTEN_STATE = "0A"
 HTTP2_PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + bytes([0, 0, 0, 4, 0, 0, 0, 0, 0])
 
 
-def listening_ports(process: "subprocess.Popen[bytes]") -> set[int]:
+def listening_ports(process: subprocess.Popen[bytes]) -> set[int]:
     """Asks the kernel, so that a new listener cannot be forgotten."""
     sockets = set()
     for descriptor in pathlib.Path(f"/proc/{process.pid}/fd").iterdir():
@@ -73,7 +73,7 @@ class Listeners(unittest.TestCase):
         self.archive = f"local://{self.place.path('archive')}"
         self.place.tikv_pitr("log", "start", "-u", self.cluster.pd, "--task-name", "t", "-s", self.archive, "--with-snapshot", *self.tls.flags)
 
-    def start(self, allowed_name: str) -> tuple[set[int], "list[subprocess.Popen[bytes]]"]:
+    def start(self, allowed_name: str) -> tuple[set[int], list[subprocess.Popen[bytes]]]:
         """Starts `serve` with all its listeners, and a view. Returns their ports."""
         config = self.place.path(f"{allowed_name}.toml")
         config.write_text(
@@ -87,7 +87,7 @@ class Listeners(unittest.TestCase):
         wait_until("all listeners", START_SECONDS, lambda: self.listens(serve, 4) and self.listens(view, 1))
         return listening_ports(serve) | listening_ports(view), [serve, view]
 
-    def listens(self, process: "subprocess.Popen[bytes]", ports: int) -> bool:
+    def listens(self, process: subprocess.Popen[bytes], ports: int) -> bool:
         self.assertIsNone(process.poll(), [log.read_text()[-1000:] for log in self.place.folder.glob("*.log")])
         return len(listening_ports(process)) >= ports
 

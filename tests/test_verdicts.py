@@ -17,7 +17,7 @@ from harness.months import CHANGING, CURRENT, MONTH_KEY, STATES_DIR, STATIC, Mon
 from harness.workplace import ROOT, START_SECONDS, end, wait_until
 
 
-def run(*words: object) -> "subprocess.CompletedProcess[str]":
+def run(*words: object) -> subprocess.CompletedProcess[str]:
     return subprocess.run([str(word) for word in (CURRENT, *words)], capture_output=True, text=True, timeout=START_SECONDS)
 
 

@@ -59,7 +59,7 @@ jobs:
     steps:
       - name: Make room for the build
         run: find /unused -mindepth 2 -delete
-      - run: apt-get update && apt-get install -y --no-install-recommends fuse3 iproute2 jq python3-venv systemd-container zstd
+      - run: apt-get update && apt-get install -y --no-install-recommends fuse3 iproute2 jq systemd-container zstd
       - uses: actions/checkout@v5
         with:
           fetch-depth: 0
@@ -68,7 +68,7 @@ jobs:
       - run: chown -R root "$GITHUB_WORKSPACE"
       - uses: actions/setup-node@v4
         with:
-          node-version: 20
+          node-version: 26
       - uses: ./.github/actions/setup
         with:
           cache: interop

@@ -21,8 +21,9 @@ jobs:
       # Go builds the real servers.
       - uses: actions/setup-go@v6
         with:
-          go-version: "1.26"
+          go-version: "1.27"
           cache: false
+      - uses: actions/setup-python@v6
       - name: Make room for the build
         run: sudo rm -rf /usr/local/lib/android /usr/share/dotnet
       - run: rustup toolchain install --no-self-update

@@ -16,7 +16,7 @@ from chaos.settings import BUILTIN
 from harness.starvation import CHANGE_STREAM_THREADS, OWN_LOG_THREADS, starved
 from harness.workplace import end
 
-Injection = Generator[None, None, None]
+Injection = Generator[None]
 
 
 class Target(enum.IntEnum):

@@ -20,7 +20,7 @@ from interop.launchers.pd import RealPd
 
 class Standby:
     pd: str
-    follower: "subprocess.Popen[bytes]"
+    follower: subprocess.Popen[bytes]
 
     def __init__(self, deployment: Deployment) -> None:
         self.deployment, self.product, self.settings = deployment, deployment.product, deployment.settings

@@ -43,7 +43,7 @@ def kind_of(key: str) -> str:
 class CountingBucket(http.server.ThreadingHTTPServer):
     request_queue_size = 256
 
-    def __init__(self, handler: "type[Handler] | None" = None) -> None:
+    def __init__(self, handler: type[Handler] | None = None) -> None:
         super().__init__(("127.0.0.1", 0), handler or Handler)
         self.url = f"s3://bucket/archive?endpoint=http://127.0.0.1:{self.server_port}&region=us-east-1&access-key=dummy&secret-access-key=dummy"
         self.lock = threading.Lock()

@@ -35,7 +35,7 @@ Data = dict[bytes, bytes]
 
 def day(month: int, number: int) -> int:
     """The Unix time of a midnight in UTC. Month 13 is the next January, and day 0 the last one of the month before."""
-    first = datetime.datetime(YEAR + (month - 1) // 12, (month - 1) % 12 + 1, 1, tzinfo=datetime.timezone.utc)
+    first = datetime.datetime(YEAR + (month - 1) // 12, (month - 1) % 12 + 1, 1, tzinfo=datetime.UTC)
     return int(first.timestamp()) + (number - 1) * DAY_SECONDS
 
 

@@ -17,7 +17,7 @@ BUCKET = "bucket"
 class Service(Handler):
     """Amazon's behavior, from which the subclasses deviate."""
 
-    server: "StandIn"
+    server: StandIn
     # A reserved name, which resolves nowhere.
     HOST = "s3.invalid"
     OPTIONS = "region=us-east-1"

@@ -12,7 +12,7 @@ from harness.workplace import TARGET, Workplace, end, wait_until
 class Standby:
     """The commands of `tikv-pitr standby` for one cluster."""
 
-    follower: "subprocess.Popen[bytes]"
+    follower: subprocess.Popen[bytes]
 
     def __init__(self, place: Workplace, cluster: Cluster, archive: str) -> None:
         self.place, self.cluster, self.archive = place, cluster, archive

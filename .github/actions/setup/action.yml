@@ -14,8 +14,10 @@ runs:
       shell: bash
     - uses: actions/setup-go@v6
       with:
-        go-version: "1.26"
+        go-version: "1.27"
         cache: false
+    # The version in .python-version.
+    - uses: actions/setup-python@v6
     # It provides the linters, some peers, and the oldest supported Rust.
     - uses: mamba-org/setup-micromamba@v2
       with:

@@ -1,9 +1,10 @@
 """The README's two commands on a machine that has what the README asks for and nothing else, up to the first crate that
-is compiled: a Debian in a folder of its own, with this machine's Rust, network settings and compiled RocksDB."""
+is compiled: a Debian in a folder of its own, with this machine's Rust, Python, network settings and compiled RocksDB."""
 
 import os
 import pathlib
 import subprocess
+import sys
 import unittest
 
 from harness.workplace import ROOT
@@ -38,15 +39,19 @@ class FreshMachine(FreshDebian):
         run("cp", "-rLT", "--remove-destination", path, target)
 
     def make(self, target):
-        """Runs `make` in the system, with folders of this machine that hold Rust and its crates; what it printed."""
+        """Runs `make` in the system, with folders of this machine that hold Python, Rust and its crates; what it printed."""
         rust = [pathlib.Path(os.environ.get(name) or pathlib.Path.home() / folder)
                 for name, folder in (("CARGO_HOME", ".cargo"), ("RUSTUP_HOME", ".rustup"))]
-        shared = [*rust, *CACHE.glob("rocksdb-*")]
+        python = pathlib.Path(sys.base_prefix).resolve()
+        rocksdb = next(CACHE.glob("rocksdb-development-*"))
+        shared = [*rust, python, rocksdb]
         mounts = "".join(f'mkdir -p "$0{path}"; mount --bind "{path}" "$0{path}"; ' for path in shared)
         system = 'mount -t proc proc "$0/proc"; mount --bind /dev "$0/dev"; '
-        path = f"{rust[0]}/bin:/usr/sbin:/usr/bin:/sbin:/bin"
+        path = f"{rust[0]}/bin:{python}/bin:/usr/sbin:/usr/bin:/sbin:/bin"
         inside = f"cd /home/tikv-pitr && exec make {target}"
         environment = os.environ | {"HOME": str(pathlib.Path.home()), "PATH": path, "RUSTC_WRAPPER": "/stop", "LC_ALL": "C"}
+        # The system may have another C++ compiler, for which the setup would compile RocksDB again.
+        environment["ROCKSDB_LIB_DIR"] = str(rocksdb)
         for name in ("CARGO_TARGET_DIR", "PITR_VENV", "LIBCLANG_PATH", "MAKEFLAGS", "MAKELEVEL", "CI", "TMPDIR"):
             environment.pop(name, None)
         # The mounts end with the process.

@@ -103,7 +103,7 @@ class SingleFiles(unittest.TestCase):
             folder.mkdir()
             folder.chmod(0o777)
 
-        def recover(at: int) -> "subprocess.CompletedProcess[str]":
+        def recover(at: int) -> subprocess.CompletedProcess[str]:
             command = [program, "volumes", "recover", "/notes", "--at", str(at), "--to", self.copy, "-s", archive, "--juicefs", juicefs]
             environment = dict.fromkeys(("HOME", "TMPDIR"), str(place.path("home")))
             return subprocess.run(command, user=NOBODY, group=NOBODY, extra_groups=[], env=environment, capture_output=True, text=True, timeout=600)

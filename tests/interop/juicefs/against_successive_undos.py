@@ -33,7 +33,7 @@ class SuccessiveUndos(AccidentTest):
     def encrypt(self, names: str) -> tuple[int, int]:
         return self.damage(f'for file in {names}; do shred -n 1 --exact "$file" && mv "$file" "$file.locked" || exit; done')
 
-    def undo(self, since: int, until: int) -> "subprocess.CompletedProcess[str]":
+    def undo(self, since: int, until: int) -> subprocess.CompletedProcess[str]:
         done = self.user.run(f"tikv-pitr volumes undo /data --since {since} --until {until} --yes {self.archive}")
         self.reverts.append(printed_command(done.stderr, "--revert"))
         return done

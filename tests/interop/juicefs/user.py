@@ -72,13 +72,13 @@ class User:
         os.chown(folder, self.uid, self.uid)
         return folder
 
-    def start(self, command: str, output: int) -> "subprocess.Popen[str]":
+    def start(self, command: str, output: int) -> subprocess.Popen[str]:
         return subprocess.Popen(
             ["bash", "-c", command], user=self.uid, group=self.uid, extra_groups=[], cwd=self.home, env=self.environment,
             stdin=subprocess.DEVNULL, stdout=output, stderr=output, text=True, errors="replace",
         )
 
-    def run(self, command: str, ends: tuple[int, ...] = (0,)) -> "subprocess.CompletedProcess[str]":
+    def run(self, command: str, ends: tuple[int, ...] = (0,)) -> subprocess.CompletedProcess[str]:
         with self.start(command, subprocess.PIPE) as process:
             stdout, stderr = process.communicate()
         # The runner shows it if the test fails.

@@ -1,7 +1,5 @@
 """The cluster in which the operator is tested does what a real one does: its controllers act, and its pods run."""
 
-from __future__ import annotations
-
 import sys
 
 from harness.workplace import wait_until

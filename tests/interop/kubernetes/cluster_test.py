@@ -1,7 +1,5 @@
 """Tests in a Kubernetes cluster that runs their pods."""
 
-from __future__ import annotations
-
 import atexit
 import functools
 import json

@@ -92,7 +92,7 @@ class OperatorTest(ClusterTest):
         milliseconds = json.loads(self.place.tikv_pitr("log", "status", "-u", cluster.pd, "--json", ends=(0, 21)))["now"] >> 18
         second = milliseconds // 1000 + 1
         time.sleep(second + 0.1 - milliseconds / 1000)
-        return datetime.datetime.fromtimestamp(second, datetime.timezone.utc).strftime("%Y-%m-%dT%H:%M:%SZ")
+        return datetime.datetime.fromtimestamp(second, datetime.UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
 
     def uuid(self, volume):
         # TiKV's client logs to standard output, before and after the document.

@@ -83,7 +83,7 @@ class Ceph(ServerWithoutBucket):
 
     NAME, KEY = "ceph", "cephtestkey"
 
-    def start(self) -> "Ceph":
+    def start(self) -> Ceph:
         data, root = self.place.path("ceph"), pathlib.Path(self.program)
         (data / "osd").mkdir(parents=True)
         libraries = next(root.glob("usr/lib/*/rados-classes")).parent

@@ -32,11 +32,11 @@ class TidbCluster:
     def advertise(self, key: str, own: str, other: str) -> None:
         self.tikv.config.write_text(self.tikv.config.read_text().replace(f'{key} = "{own}"', f'{key} = "{other}"'))
 
-    def start_storage(self) -> "TidbCluster":
+    def start_storage(self) -> TidbCluster:
         self.processes += [self.real_pd.start().process, self.tikv.start().process]
         return self
 
-    def start_tidb(self) -> "TidbCluster":
+    def start_tidb(self) -> TidbCluster:
         self.port, folder = free_port(), self.place.path(f"{self.name}-tidb")
         folder.mkdir()
         # TiDB builds no index on a disk that is more than 90% full.

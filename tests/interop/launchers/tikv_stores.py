@@ -101,7 +101,7 @@ class TikvServer:
     def use_default_flush_interval(self) -> None:
         self.config.write_text(self.config.read_text().replace('max-flush-interval = "10s"', ""))
 
-    def start(self) -> "TikvServer":
+    def start(self) -> TikvServer:
         self.process = self.place.spawn(self.name, server(), "--config", self.config, "--pd", self.pd)
         wait_until(f"{self.name} serves", self.start_seconds, self.answers)
         return self

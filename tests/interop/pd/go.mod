@@ -1,6 +1,6 @@
 module interop.example/pd
 
-go 1.26
+go 1.27
 
 // The etcd inside of PD registers an HTTP pattern with a trailing blank, at which the newer multiplexer of Go panics.
 godebug httpmuxgo121=1

@@ -99,7 +99,7 @@ class SqlData(WithTikv):
         target.destroy()
         target = TidbCluster(self.place, "by-us").start_storage()
         self.guide.run("tikv-pitr restore point", target=target.pd, TIME=ts)
-        time = datetime.datetime.fromtimestamp((ts >> 18) / 1000, datetime.timezone.utc).strftime("%Y%m%d-%H:%M:%S")
+        time = datetime.datetime.fromtimestamp((ts >> 18) / 1000, datetime.UTC).strftime("%Y%m%d-%H:%M:%S")
         steps, turning_on = re.findall(r"```sql\n(.*?)```", TEXT, re.S)
         target.start_tidb().sql(steps.replace("YYYYMMDD-hh:mm:ss", time).replace("DB.TABLE", "shop_old.indexed"))
         self.assert_restored(target, expected)

@@ -80,7 +80,7 @@ class Session:
         for setting in "time_zone = '+00:00'", "autocommit = 1", *settings:
             self.run(f"SET {setting}")
 
-    def __enter__(self) -> "Session":
+    def __enter__(self) -> Session:
         return self
 
     def __exit__(self, *_: object) -> None:

@@ -37,7 +37,7 @@ class RunningKmsTask(WithKeys):
         self.wait_logged("pitr", seconds=300)
         self.assertEqual(self.hazards(), ["kms_aborts"])
 
-    def serve(self, *flags: str) -> "subprocess.Popen[bytes]":
+    def serve(self, *flags: str) -> subprocess.Popen[bytes]:
         command = "serve", "-u", self.fleet.pd, "-s", self.archive("archive"), "--status-addr", self.fleet.status[0]
         process: subprocess.Popen[bytes] = self.place.spawn("serve", TARGET / "tikv-pitr", *command, *flags)
         return process

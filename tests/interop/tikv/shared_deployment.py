@@ -83,7 +83,7 @@ class WithSharedDeployment(WithDeployment):
         self.addCleanup(end, playground.process, signal.SIGKILL)
         return playground
 
-    def follow(self, standby: Standby, *flags: object) -> "subprocess.Popen[bytes]":
+    def follow(self, standby: Standby, *flags: object) -> subprocess.Popen[bytes]:
         """Starts a follower that ends with the test."""
         standby.follow("--send-snapshot", *flags)
         self.addCleanup(end, standby.follower, signal.SIGTERM)

@@ -1,6 +1,6 @@
 module interop.example/client
 
-go 1.26
+go 1.27
 
 require (
 	github.com/cespare/xxhash/v2 v2.3.0

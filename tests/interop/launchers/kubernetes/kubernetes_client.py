@@ -1,7 +1,5 @@
 """Speaks to an API server: requests, and threads that follow a kind of object."""
 
-from __future__ import annotations
-
 import http.client
 import json
 import pathlib

@@ -3,8 +3,6 @@
 pod_runner.py adds a node that runs pods.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 import os

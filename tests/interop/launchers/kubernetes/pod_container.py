@@ -1,7 +1,5 @@
 """One container of a pod through all its restarts: its process, its probes, and the status that is reported of it."""
 
-from __future__ import annotations
-
 import dataclasses
 import datetime
 import pathlib
@@ -28,7 +26,7 @@ class Image:
 
 
 def now() -> str:
-    return datetime.datetime.now(datetime.timezone.utc).strftime("%Y-%m-%dT%H:%M:%SZ")
+    return datetime.datetime.now(datetime.UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
 
 
 class Container:

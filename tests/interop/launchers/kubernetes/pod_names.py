@@ -1,7 +1,5 @@
 """The names that a pod knows: its own, and those of services, as the cluster DNS has them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from interop.launchers.kubernetes.kubernetes_client import Object

@@ -1,7 +1,5 @@
 """Asks a container whether it has started, is ready, or still lives."""
 
-from __future__ import annotations
-
 import http.client
 import socket
 import ssl

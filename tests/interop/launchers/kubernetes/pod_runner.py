@@ -49,8 +49,6 @@ collector looks for new kinds every 30 seconds.
 pod that needs a volume or a probe of a kind that is missing here does not start, and says so in its status.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import itertools
 import pathlib

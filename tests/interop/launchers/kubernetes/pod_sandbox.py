@@ -3,8 +3,6 @@
 The root folder is this machine's, under a layer in memory that takes what the container writes.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import os
 import pathlib

@@ -1,7 +1,5 @@
 """The environment variables of a container, and the fields of its pod that it may ask for."""
 
-from __future__ import annotations
-
 import base64
 import re
 from typing import Any

@@ -1,7 +1,5 @@
 """The volumes of a pod, as folders of this machine."""
 
-from __future__ import annotations
-
 import os
 import pathlib
 from collections.abc import Callable

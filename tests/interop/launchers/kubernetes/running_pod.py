@@ -1,7 +1,5 @@
 """Runs one pod from its assignment to the node until its end, and reports its status."""
 
-from __future__ import annotations
-
 import pathlib
 import sys
 import threading

@@ -1,6 +1,6 @@
 module interop.example/minio
 
-go 1.26
+go 1.27
 
 tool github.com/minio/minio
 
