@@ -46,6 +46,7 @@ class Checkouts(unittest.TestCase):
         (checkout / "scripts").mkdir()
         for script in "checkout", "rustc-wrapper":
             shutil.copy(ROOT / "scripts" / script, checkout / "scripts")
+        shutil.copy(ROOT / "rust-toolchain.toml", checkout)
         self.run_in(checkout, "git", "init", "--quiet")
         return checkout
 
@@ -91,7 +92,7 @@ class Checkouts(unittest.TestCase):
 
     def test_by_default_builds_are_discarded_and_times_remain(self) -> None:
         self.make(self.clone("first", "1"))
-        of_fuzzer = self.target / "fuzz/x86_64-unknown-linux-gnu/release/.fingerprint/pitr-example-1"
+        of_fuzzer = self.target / "fuzz/x86_64-unknown-linux-gnu/release/build/pitr-example/1/fingerprint"
         of_fuzzer.mkdir(parents=True)
         second = self.clone("second", "1")
         source = second / "example/src/main.rs"
@@ -113,8 +114,8 @@ class Checkouts(unittest.TestCase):
     def test_a_damaged_record_costs_only_a_build_of_our_crates(self) -> None:
         older = self.clone("older", "1")
         self.make(self.clone("newer", "7"))
-        dependency = self.target / "debug" / ".fingerprint" / "bytes-1"
-        dependency.mkdir()
+        dependency = self.target / "debug/build/bytes/1/fingerprint"
+        dependency.mkdir(parents=True)
         (self.target / "checkout").write_text("")
         self.assertEqual(self.make(older), ("1 2", True))
         self.assertTrue(dependency.exists())

@@ -94,11 +94,18 @@ class Missing(unittest.TestCase):
         self.put("cc")
         self.assertRegex(self.setup(), r"not found: cargo .*, c\+\+ .*, python3 .*; install that first")
 
-    def test_a_rust_that_passes_over_the_settings_is_refused(self):
+    def test_an_old_python_is_refused(self) -> None:
+        for name in ("cargo", "cc", "c++"):
+            self.put(name)
+        self.put("rustc", "rustc 1.100.1")
+        self.put("python3", "Python 3.9.2")
+        self.assertIn("python3 is Python 3.9.2, but 3.15 or newer is needed", self.setup())
+
+    def test_an_old_rust_is_refused(self):
         for name in ("cargo", "cc", "c++", "python3"):
             self.put(name)
-        self.put("rustc", "rustc 1.93.0 (254b59607 2026-01-19)")
-        self.assertIn("1.94 or newer is needed", self.setup())
+        self.put("rustc", "rustc 1.95.0 (59807616e 2026-04-14)")
+        self.assertIn("1.100 or newer is needed", self.setup())
 
     def test_a_toolchain_that_is_not_installed_is_not_reported_as_too_old(self) -> None:
         for name in ("cargo", "cc", "c++", "python3"):
@@ -118,9 +125,9 @@ class Missing(unittest.TestCase):
     def test_sudo_runs_only_after_a_yes_on_a_terminal(self) -> None:
         for name in ("cargo", "cc", "c++", "apt-get"):
             self.put(name)
-        self.put("rustc", "rustc 1.95.0")
+        self.put("rustc", "rustc 1.100.1")
         self.put("id", "1000")
-        self.put("python3", status=1)
+        self.put("python3", "Python 3.15.1", status=1)
         self.put("sudo", status=1)
 
         def calls_sudo(writer: int, reader: int, answer: bytes) -> bool:

@@ -16,7 +16,7 @@ use pitr_format::{Cf, EncodedKey, KvRecord, OpKind, RecordBatch, Ts};
 use pitr_storage::fault::{Call, Fault, FaultPlan, FaultyStorage, Rule};
 use pitr_storage::{SharedStorage, open_url};
 use rand::rngs::StdRng;
-use rand::{RngCore, SeedableRng};
+use rand::{Rng, SeedableRng};
 use tokio::time::{Instant, sleep_until};
 
 use crate::capture::runtime;

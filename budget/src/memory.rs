@@ -81,6 +81,7 @@ impl MemoryBudget {
     }
 
     /// Adds `bytes` to what is used if they fit, or if exactly `alone` is used.
+    #[allow(deprecated, reason = "Rust 1.86 has no `try_update`")]
     fn take(&self, bytes: u64, alone: Option<u64>) -> bool {
         let before = self
             .used

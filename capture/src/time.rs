@@ -4,7 +4,7 @@ use std::fmt;
 use std::time::{Duration, UNIX_EPOCH};
 
 use jiff::tz::TimeZone;
-use jiff::{Timestamp, Zoned};
+use jiff::{Timestamp, ZonedDateTime};
 use pitr_format::Ts;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -52,7 +52,7 @@ pub fn show_in(ts: Ts, zone: TimeZone) -> Shown {
     match Timestamp::from_millisecond(ms) {
         Ok(at) => Shown {
             tso: ts.get(),
-            local: Zoned::new(at, zone)
+            local: ZonedDateTime::new(at, zone)
                 .strftime("%Y-%m-%d %H:%M:%S%.3f%:z")
                 .to_string(),
             utc: at.strftime("%Y-%m-%dT%H:%M:%S%.3fZ").to_string(),

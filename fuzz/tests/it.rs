@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use pitr_fuzz::{TARGETS, Target, run};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 /// Mutations of a target's corpus in a test run.
 const MUTATIONS: usize = 1000;

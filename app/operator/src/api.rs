@@ -92,6 +92,10 @@ impl WriteLimit {
         let Some(left) = &self.left else {
             return;
         };
+        #[allow(
+            deprecated,
+            reason = "the compiler of arm64 releases has no `try_update`"
+        )]
         let taken = left.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |left| {
             left.checked_sub(1)
         });

@@ -67,9 +67,8 @@ pub fn conditions(
         let earlier = previous.iter().find(|known| known.type_ == finding.kind);
         let unchanged = earlier.filter(|known| known.status == status);
         Condition {
-            last_transition_time: unchanged.map_or(Time(to_second(now)), |known| {
-                known.last_transition_time.clone()
-            }),
+            last_transition_time: unchanged
+                .map_or(api_time(now), |known| known.last_transition_time.clone()),
             message: finding.message.chars().take(MAX_MESSAGE).collect(),
             observed_generation: generation,
             reason: finding.reason.to_owned(),
@@ -84,7 +83,8 @@ pub fn conditions(
 pub fn unchanged_for(conditions: &[Condition], now: Timestamp) -> Duration {
     let changes = conditions
         .iter()
-        .map(|condition| condition.last_transition_time.0);
+        .map(|condition| condition.last_transition_time.0.as_second())
+        .filter_map(|second| Timestamp::from_second(second).ok());
     let since = changes.max().map(|last| now.duration_since(last));
     since
         .and_then(|since| since.try_into().ok())
@@ -99,8 +99,8 @@ pub fn holds(conditions: &[Condition], kind: &str) -> bool {
 }
 
 /// The API server keeps no fractions of seconds, so a status with one would never equal what was read back.
-fn to_second(now: Timestamp) -> Timestamp {
-    Timestamp::from_second(now.as_second()).unwrap_or(now)
+fn api_time(now: Timestamp) -> Time {
+    Time(k8s_openapi::jiff::Timestamp::from_second(now.as_second()).unwrap_or_default())
 }
 
 #[cfg(test)]
@@ -124,10 +124,10 @@ mod tests {
     fn a_condition_keeps_its_time_until_it_changes() {
         let first = conditions(&[], ready(Truth::Unknown), Some(1), at(10));
         let same = conditions(&first, ready(Truth::Unknown), Some(2), at(20));
-        assert_eq!(same[0].last_transition_time, Time(at(10)));
+        assert_eq!(same[0].last_transition_time, api_time(at(10)));
         assert_eq!(same[0].observed_generation, Some(2));
         let changed = conditions(&same, ready(Truth::True), Some(2), at(30));
-        assert_eq!(changed[0].last_transition_time, Time(at(30)));
+        assert_eq!(changed[0].last_transition_time, api_time(at(30)));
         assert_eq!(unchanged_for(&changed, at(40)), Duration::from_secs(10));
         assert_eq!(unchanged_for(&[], at(40)), Duration::ZERO);
         assert!(holds(&changed, "Ready") && !holds(&same, "Ready") && !holds(&changed, "Other"));

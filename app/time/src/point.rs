@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use jiff::{Timestamp, Zoned};
+use jiff::{Timestamp, ZonedDateTime};
 use pitr_format::Ts;
 
 use crate::characters::normalized;
@@ -279,7 +279,7 @@ fn read_number(text: &str, given: &str) -> Option<Result<(Point, bool), TimeErro
 /// offset, as `br log status` prints it.
 fn parse_instant(text: &str) -> Option<Timestamp> {
     // A `Timestamp` would ignore a zone in brackets that contradicts the offset.
-    if text.contains('[') && text.parse::<Zoned>().is_err() {
+    if text.contains('[') && text.parse::<ZonedDateTime>().is_err() {
         return None;
     }
     if let Ok(at) = text.parse::<Timestamp>() {
@@ -403,7 +403,7 @@ mod tests {
     type Read = fn(&str, &Here) -> Result<(Point, bool), TimeError>;
 
     fn here(zoned: &str) -> Here {
-        let now: jiff::Zoned = zoned.parse().unwrap();
+        let now: jiff::ZonedDateTime = zoned.parse().unwrap();
         Here {
             now: now.timestamp(),
             zone: Ok(now.time_zone().clone()),
@@ -703,7 +703,7 @@ mod tests {
             form in prop::sample::select(&FORMS[..]),
         ) {
             let zone = TimeZone::get(zone).unwrap();
-            let meant = Timestamp::from_second(second).unwrap().to_zoned(zone.clone());
+            let meant = Timestamp::from_second(second).unwrap().to_zoned_datetime(zone.clone());
             let text = meant.strftime(form).to_string();
             let here = Here { zone: Ok(zone), now: "2026-12-18T17:30:00Z".parse().unwrap() };
             match read_at(&text, &here) {

@@ -51,14 +51,14 @@ pub struct ScheduleError {
 impl Schedule {
     /// The last of its times up to `now`; `None` if there was none in recent years.
     pub fn last(&self, now: Timestamp) -> Option<Timestamp> {
-        let now = now.to_zoned(self.zone.clone());
+        let now = now.to_zoned_datetime(self.zone.clone());
         let found = self.cron.find_previous_occurrence(&now, true);
         found.ok().map(|at| at.timestamp())
     }
 
     /// The first of its times after `now`.
     pub fn next(&self, now: Timestamp) -> Option<Timestamp> {
-        let now = now.to_zoned(self.zone.clone());
+        let now = now.to_zoned_datetime(self.zone.clone());
         let found = self.cron.find_next_occurrence(&now, false);
         found.ok().map(|at| at.timestamp())
     }

@@ -4,7 +4,7 @@
 
 use jiff::civil::{DateTime, Time};
 use jiff::tz::{AmbiguousOffset, TimeZone};
-use jiff::{Timestamp, Zoned};
+use jiff::{Timestamp, ZonedDateTime};
 
 use crate::point::{TimeError, unknown};
 use crate::words::{Words, Zone};
@@ -31,7 +31,9 @@ impl Here {
     /// When the clocks show the same tomorrow.
     pub fn in_a_day(&self) -> Option<Self> {
         let zone = self.zone.clone();
-        let today = self.now.to_zoned(zone.clone().unwrap_or(TimeZone::UTC));
+        let today = self
+            .now
+            .to_zoned_datetime(zone.clone().unwrap_or(TimeZone::UTC));
         let now = today.tomorrow().ok()?.timestamp();
         Some(Here { now, zone })
     }
@@ -39,7 +41,7 @@ impl Here {
 
 /// A time, and what had to be ignored or assumed to read it.
 pub(super) struct Reading {
-    pub at: Zoned,
+    pub at: ZonedDateTime,
     pub warnings: Vec<String>,
 }
 
@@ -93,18 +95,18 @@ pub(super) fn read(text: &str, here: &Here) -> Result<Reading, TimeError> {
     Ok(reading)
 }
 
-impl From<Zoned> for Reading {
-    fn from(at: Zoned) -> Self {
+impl From<ZonedDateTime> for Reading {
+    fn from(at: ZonedDateTime) -> Self {
         let warnings = Vec::new();
         Reading { at, warnings }
     }
 }
 
-fn has_offset_of(zone: &TimeZone, at: &Zoned) -> bool {
+fn has_offset_of(zone: &TimeZone, at: &ZonedDateTime) -> bool {
     zone.to_offset(at.timestamp()) == at.offset()
 }
 
-fn names_zone_of(abbreviation: &str, at: &Zoned) -> bool {
+fn names_zone_of(abbreviation: &str, at: &ZonedDateTime) -> bool {
     abbreviation.eq_ignore_ascii_case(&at.strftime("%Z").to_string())
 }
 
@@ -117,7 +119,7 @@ struct Clock<'a> {
 }
 
 impl Clock<'_> {
-    fn read(&self, words: &Words, now: Timestamp) -> Result<Zoned, TimeError> {
+    fn read(&self, words: &Words, now: Timestamp) -> Result<ZonedDateTime, TimeError> {
         let text = self.text.to_owned();
         let time = words.time.unwrap_or(Time::midnight());
         match (&words.days[..], words.time) {
@@ -137,8 +139,8 @@ impl Clock<'_> {
     }
 
     /// When it showed this.
-    fn moment(&self, at: DateTime) -> Result<Zoned, TimeError> {
-        let found = self.zone.to_ambiguous_zoned(at);
+    fn moment(&self, at: DateTime) -> Result<ZonedDateTime, TimeError> {
+        let found = self.zone.to_ambiguous_zoned_datetime(at);
         let failed = |_| unknown(self.text);
         if !found.is_ambiguous() {
             return found.unambiguous().map_err(failed);
@@ -162,11 +164,11 @@ impl Clock<'_> {
     }
 
     /// When it showed this time of day last.
-    fn last_time(&self, time: Time, now: Timestamp) -> Result<Zoned, TimeError> {
+    fn last_time(&self, time: Time, now: Timestamp) -> Result<ZonedDateTime, TimeError> {
         let failed = |_| unknown(self.text);
-        let now = now.to_zoned(self.zone.clone());
+        let now = now.to_zoned_datetime(self.zone.clone());
         let today = now.date().to_datetime(time);
-        let found = self.zone.to_ambiguous_zoned(today);
+        let found = self.zone.to_ambiguous_zoned_datetime(today);
         let has_shown_it = match found.offset() {
             AmbiguousOffset::Unambiguous { .. } => found.compatible().map_err(failed)? <= now,
             AmbiguousOffset::Gap { after, .. } => now.offset() == after,
@@ -222,7 +224,7 @@ impl Clock<'_> {
         })
     }
 
-    fn unknown_zone(&self, name: &str, local: &Zoned) -> TimeError {
+    fn unknown_zone(&self, name: &str, local: &ZonedDateTime) -> TimeError {
         TimeError::ForeignZone {
             text: self.text.to_owned(),
             zone: name.to_owned(),
@@ -235,7 +237,7 @@ impl Clock<'_> {
         let name = self
             .abbreviation
             .or(words.remarks.first().map(String::as_str));
-        if let Ok(at) = self.zone.to_ambiguous_zoned(at).unambiguous()
+        if let Ok(at) = self.zone.to_ambiguous_zoned_datetime(at).unambiguous()
             && name.is_none_or(|name| names_zone_of(name, &at))
         {
             return to_paste(&at);
@@ -246,6 +248,6 @@ impl Clock<'_> {
 }
 
 /// A form that is read back as the same time on every machine.
-pub(super) fn to_paste(at: &Zoned) -> String {
+pub(super) fn to_paste(at: &ZonedDateTime) -> String {
     at.strftime("%Y-%m-%d %H:%M:%S%.f%:z").to_string()
 }

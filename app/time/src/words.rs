@@ -159,7 +159,11 @@ fn latest_day_without_year(words: &[&str], now: Timestamp) -> Option<Date> {
     let &[first, second] = words else {
         return None;
     };
-    let limit = now.to_zoned(TimeZone::UTC).date().tomorrow().ok()?;
+    let limit = now
+        .to_zoned_datetime(TimeZone::UTC)
+        .date()
+        .tomorrow()
+        .ok()?;
     let mut candidates = [limit.year(), limit.year() - 1]
         .into_iter()
         .flat_map(|year| days(&[first, second, &year.to_string()]));

@@ -4,7 +4,7 @@ use std::sync::OnceLock;
 use std::{env, fs, io};
 
 use jiff::tz::{TimeZone, TimeZoneDatabase};
-use jiff::{Timestamp, Zoned};
+use jiff::{Timestamp, ZonedDateTime};
 
 /// Where a system keeps its time zone.
 const LOCALTIME: &str = "/etc/localtime";
@@ -33,8 +33,8 @@ pub fn shown_zone() -> TimeZone {
 }
 
 /// The time on this machine, for what is only shown.
-pub fn local_clock() -> Zoned {
-    Timestamp::now().to_zoned(shown_zone())
+pub fn local_clock() -> ZonedDateTime {
+    Timestamp::now().to_zoned_datetime(shown_zone())
 }
 
 fn find() -> Result<TimeZone, UnknownZone> {

@@ -210,7 +210,7 @@ impl Present {
 
     async fn request_flushes(&self, at: Ts) -> Infallible {
         let Some((cluster, task)) = &self.source else {
-            return pending().await;
+            match pending::<Infallible>().await {}
         };
         flush::repeat(|| async {
             // Once PD has the checkpoint, it reaches the archive without another flush.

@@ -94,7 +94,8 @@ pub fn referenced(value: &[u8]) -> Option<Vec<Slice>> {
 
 /// The ids in a value of [`crate::ranges::delayed_slice_range`], which has the id and the length of each slice.
 pub fn delayed_ids(value: &[u8]) -> impl Iterator<Item = u64> {
-    value.chunks_exact(12).map(|mut slice| slice.get_u64())
+    let (slices, _) = value.as_chunks::<12>();
+    slices.iter().map(|slice| slice.as_slice().get_u64())
 }
 
 /// What a reader needs of the chunk with this index: nothing that was overwritten, and nothing beyond the end of the file.

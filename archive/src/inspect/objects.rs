@@ -103,7 +103,7 @@ fn end_of_hour(day: &str, hour: &str) -> Option<Ts> {
     let hour = Time::new(hour.parse().ok()?, 0, 0, 0).ok()?;
     let begin = day
         .to_datetime(hour)
-        .to_zoned(TimeZone::UTC)
+        .to_zoned_datetime(TimeZone::UTC)
         .ok()?
         .timestamp();
     let end = u64::try_from(begin.as_millisecond())

@@ -57,7 +57,7 @@ impl Period {
     /// Returns the period that contains a time; `None` at the limits of the calendar.
     pub fn containing(unit: Unit, at: Ts, zone: &TimeZone) -> Option<Self> {
         let instant = Timestamp::from_millisecond(at.physical_ms().try_into().ok()?).ok()?;
-        let day = instant.to_zoned(zone.clone()).date();
+        let day = instant.to_zoned_datetime(zone.clone()).date();
         let (first, length, label) = match unit {
             Unit::Week => {
                 let since_monday = i64::from(day.weekday().to_monday_zero_offset());
@@ -77,7 +77,7 @@ impl Period {
         };
 
         let start_of = |date: Date| {
-            let start = date.to_zoned(zone.clone()).ok()?.timestamp();
+            let start = date.to_zoned_datetime(zone.clone()).ok()?.timestamp();
             let ms = u64::try_from(start.as_millisecond()).unwrap_or(0);
             (ms <= Ts::MAX.physical_ms()).then(|| Ts::compose(ms, 0))
         };

@@ -91,6 +91,7 @@ impl SpillDir {
             let after = used.checked_add(bytes)?;
             (after <= self.quota).then_some(after)
         };
+        #[allow(deprecated, reason = "Rust 1.86 has no `try_update`")]
         self.used
             .fetch_update(Ordering::AcqRel, Ordering::Acquire, fits)
             .map(drop)

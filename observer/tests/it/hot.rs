@@ -8,7 +8,6 @@ use pitr_format::{EncodedRange, KvRecord};
 use pitr_observer::{Env, Observer, ObserverConfig, ShardCore, SourceEvent};
 use prometheus::core::Metric;
 use rustix::time::{ClockId, clock_gettime};
-use tikv_jemalloc_ctl::thread::allocatedp;
 
 use crate::support::{batch, bound, core, env, region, resolved, row, started};
 
@@ -44,8 +43,7 @@ fn region_range(id: u64) -> EncodedRange {
 
 /// Bytes that this thread allocated since it began.
 fn allocated() -> u64 {
-    let counter = allocatedp::read().unwrap();
-    counter.get()
+    pitr_allocator::allocated_by_thread().unwrap()
 }
 
 /// What applying `events` allocates beyond the buffers of the slices.

@@ -3,7 +3,7 @@
 
 /// Counts what a thread allocates, for the tests of the hot path.
 #[global_allocator]
-static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
+static ALLOCATOR: pitr_allocator::Jemalloc = pitr_allocator::Jemalloc;
 
 mod embedded;
 mod flush;

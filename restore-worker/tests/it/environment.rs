@@ -114,6 +114,7 @@ impl Spawn for Threads {
 
     fn blocking(&self, work: Box<dyn FnOnce() + Send>) -> io::Result<()> {
         let take = |left: u64| left.checked_sub(1);
+        #[allow(deprecated, reason = "Rust 1.86 has no `try_update`")]
         if self.left.fetch_update(SeqCst, SeqCst, take).is_err() {
             // The process was killed here: nothing of the work happens, also no cleaning up.
             std::mem::forget(work);

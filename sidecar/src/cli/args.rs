@@ -248,7 +248,7 @@ pub fn point(text: &str) -> Result<Point, Failure> {
 
 /// Reads the [`point`] at which an interval starts. `today` and `yesterday` mean the start of that day.
 pub fn start_point(text: &str) -> Result<Point, Failure> {
-    let today = jiff::Timestamp::now().to_zoned(time::shown_zone());
+    let today = jiff::Timestamp::now().to_zoned_datetime(time::shown_zone());
     let day = match text.trim().to_lowercase().as_str() {
         "today" => Ok(today),
         "yesterday" => today.yesterday(),

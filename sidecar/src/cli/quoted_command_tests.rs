@@ -34,7 +34,7 @@ fn files(path: PathBuf, found: &mut Vec<PathBuf>) {
                 .iter()
                 .any(|known| ending == *known)
         });
-        found.extend(Some(path).filter(|_| is_text));
+        found.extend(is_text.then_some(path));
         return;
     };
     for entry in entries {

@@ -195,7 +195,7 @@ impl fmt::Display for Line {
         }) = &self.attributes
         {
             let local = jiff::Timestamp::from_second(*modified).map(|at| {
-                at.to_zoned(time::shown_zone())
+                at.to_zoned_datetime(time::shown_zone())
                     .strftime("%F %T%:z")
                     .to_string()
             });

@@ -12,7 +12,7 @@ use pitr_proto::backup::Metadata;
 use pitr_proto::encryptionpb::file_encryption_info::Mode;
 use prost::Message as _;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tempfile::TempDir;
 
 use crate::bucket::Bucket;

@@ -20,7 +20,7 @@ fn object(number: u32) -> Bytes {
 async fn child_that_writes_until_it_is_killed() {
     let root = std::env::var(ROOT).expect("only the parent test starts this");
     let storage = open_url(&root).unwrap();
-    for number in 0u32.. {
+    for number in 0..=u32::MAX {
         storage
             .put(
                 &format!("v1/{}/{number}.log", number / 4),

@@ -210,7 +210,7 @@ impl World {
             match command {
                 Command::MakeBase(time) => {
                     *promised_from = Some(Ts::ZERO);
-                    let at = Some(self.resolve(time)).filter(|_| time != Time::End);
+                    let at = (time != Time::End).then_some(self.resolve(time));
                     let when = at.map_or(When::default(), When::at);
                     let source = LogSource::at(self.timeline(storage).await?, when);
                     derived_snapshot::make(source, self.temp_dir(), Arc::default()).await?;

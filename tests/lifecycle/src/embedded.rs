@@ -5,7 +5,7 @@ use pitr_format::Ts;
 use pitr_format::object_name::EMBEDDED_WRITER;
 use pitr_observer::{Log, LogError};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use crate::generate::{pick, time};
 use crate::source::KEYS;

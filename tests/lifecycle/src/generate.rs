@@ -1,7 +1,7 @@
 //! Draws the sequence of a seed.
 
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use crate::steps::{
     Accident, Attempt, Change, Command, CopyPass, Disturbance, FileWork, Harm, PromoteTo, Query,

@@ -34,3 +34,6 @@ pub use node::Playground;
 pub use outage::OutageError;
 pub use realpd::RealPdError;
 pub use server::StoreAddress;
+
+// See Cargo.toml.
+use ahash as _;

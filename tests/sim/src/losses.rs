@@ -17,7 +17,7 @@ use pitr_format::{Cf, Ts};
 use pitr_storage::open_url;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use crate::SimError;
 use crate::oracle::{Objects, SLICE_LIMIT};

@@ -10,7 +10,7 @@ use pitr_format::{Cf, EncodedRange, KvRecord, RecordBatch, Ts};
 use pitr_observer::{
     FrontierMap, ObserverHandle, RangeProgress, RegionMeta, SendError, SourceEvent, SubId,
 };
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 
 use crate::bug::Bug;
@@ -32,10 +32,6 @@ pub enum Delivered {
     Full,
 }
 
-#[expect(
-    clippy::expect_used,
-    reason = "a seed writes some kilobytes, a batch holds 4 GiB"
-)]
 fn batch(sub: SubId, records: &[KvRecord]) -> SourceEvent {
     let records = RecordBatch::of(records).expect("a few rows");
     SourceEvent::Batch { sub, records }

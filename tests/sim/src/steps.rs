@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use pitr_env::Step;
-use rand::Rng;
+use rand::RngExt;
 
 use crate::SimError;
 use crate::bug::Bug;

@@ -13,7 +13,7 @@ use pitr_format::{EncodedKey, EncodedRange, Ts, object_name};
 use pitr_observer::{Env, FlusherConfig, Metrics, ObserverConfig};
 use prometheus::Registry;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use crate::SimError;
 use crate::bug::Bug;

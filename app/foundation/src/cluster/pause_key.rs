@@ -7,7 +7,7 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use jiff::Zoned;
+use jiff::ZonedDateTime;
 use pitr_authority::process::host_name;
 use pitr_coordinator::leadership::PauseCause;
 use pitr_coordinator::policy::LAG_MESSAGE;
@@ -211,7 +211,7 @@ fn message(wire: &Wire) -> Option<String> {
 }
 
 /// As Go prints it: no fraction, `Z` for UTC.
-fn rfc3339(at: &Zoned) -> String {
+fn rfc3339(at: &ZonedDateTime) -> String {
     let text = at.strftime("%Y-%m-%dT%H:%M:%S%:z").to_string();
     match text.strip_suffix("+00:00") {
         Some(utc) => format!("{utc}Z"),
@@ -321,7 +321,7 @@ mod tests {
 
     #[test]
     fn the_time_is_written_as_go_does() {
-        let at: Zoned = "2026-11-22T09:10:30+08:00[+08:00]".parse().unwrap();
+        let at: ZonedDateTime = "2026-11-22T09:10:30+08:00[+08:00]".parse().unwrap();
         assert_eq!(rfc3339(&at), "2026-11-22T09:10:30+08:00");
         assert_eq!(
             rfc3339(&at.with_time_zone(jiff::tz::TimeZone::UTC)),

@@ -241,6 +241,10 @@ impl Mounted {
     }
 
     /// Fails once the run is interrupted. It is called before each change.
+    #[allow(
+        deprecated,
+        reason = "the compiler of arm64 releases has no `try_update`"
+    )]
     pub fn proceed(&self) -> io::Result<()> {
         let take = |left: u64| left.checked_sub(1);
         self.allowance

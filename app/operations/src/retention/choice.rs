@@ -268,7 +268,9 @@ fn retained_because(at: Ts, reason: &str) -> String {
 
 /// The day on this machine.
 fn day(ts: Ts) -> Date {
-    time::timestamp(ts).to_zoned(time::shown_zone()).date()
+    time::timestamp(ts)
+        .to_zoned_datetime(time::shown_zone())
+        .date()
 }
 
 #[cfg(test)]

@@ -7,7 +7,7 @@ use pitr_rows::value::Value;
 use pitr_rows::{create, csv, sql};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use serde_json::{Value as Json, json};
 
 use crate::support::*;

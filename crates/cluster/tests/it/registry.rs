@@ -131,6 +131,7 @@ impl Store {
 /// Whether one of `left` is used up.
 fn one_of(left: &AtomicU32) -> bool {
     let less = |n: u32| n.checked_sub(1);
+    #[allow(deprecated, reason = "Rust 1.86 has no `try_update`")]
     left.fetch_update(Ordering::SeqCst, Ordering::SeqCst, less)
         .is_ok()
 }

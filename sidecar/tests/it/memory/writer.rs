@@ -9,7 +9,7 @@ use pitr_format::{EncodedKey, Ts};
 use pitr_proto::kvrpcpb::{CommitRequest, Context, Mutation, Op, PrewriteRequest};
 use pitr_proto::tikvpb::tikv_client::TikvClient;
 use rand::rngs::StdRng;
-use rand::{RngCore, SeedableRng};
+use rand::{Rng, SeedableRng};
 use tonic::transport::Channel;
 
 use crate::system::Cluster;

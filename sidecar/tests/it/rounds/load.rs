@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use pitr_format::Ts;
 use pitr_proto::kvrpcpb::{self, Op};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};

@@ -1,7 +1,7 @@
 //! Which keys and values the load writes.
 
 use bytes::Bytes;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 
 /// Few enough that transactions meet on them and versions pile up.

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use pitr_format::Ts;
 use pitr_proto::kvrpcpb::prewrite_request::PessimisticAction;
 use pitr_proto::kvrpcpb::{self, Mutation, Op, PrewriteResponse};
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 
 use super::client::{Client, Trouble};

@@ -1,7 +1,7 @@
 //! What happens in seven years.
 
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use crate::Setup;
 use crate::generate::pick;

@@ -3,7 +3,7 @@
 use pitr_format::Ts;
 use pitr_format::object_name::{LOG_SUFFIX, META_DIR, ROOT_DIR};
 use pitr_timeline::{catalog, snapshot_folders};
-use rand::Rng;
+use rand::RngExt;
 
 use super::losses::{Loss, Lost};
 use super::{DAY, DataFile, Run, WEEK, later};

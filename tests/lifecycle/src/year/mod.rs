@@ -20,7 +20,7 @@ use std::time::Duration;
 use pitr_copy::Copier;
 use pitr_format::Ts;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use self::flipped_bits::FlippedBit;
 use self::losses::Losses;

@@ -9,7 +9,7 @@ use pitr_failure::Failure;
 use pitr_format::Ts;
 use pitr_timeline::Begin;
 use pitr_timeline::recovery_window::ArchiveFacts;
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::IndexedRandom;
 
 use super::losses::Lost;

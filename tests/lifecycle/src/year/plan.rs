@@ -1,7 +1,7 @@
 //! The settings and the faults of a year.
 
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use crate::generate::pick;
 use crate::steps::Setup;

@@ -23,7 +23,7 @@ use pitr_proto::backup::StreamBackupTaskInfo;
 use pitr_proto::etcdserverpb as pb;
 use pitr_proto::mvccpb::KeyValue;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tokio::sync::{mpsc, oneshot};
 
 const SEEDS: u64 = 200;

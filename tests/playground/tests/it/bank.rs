@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::txn::{Aborted, Client, CommitMode, Committed, Mode, Write};
 

@@ -124,12 +124,14 @@ impl Stores {
     }
 
     /// A read on a store, addressed to that store's peer.
+    #[expect(clippy::result_large_err, reason = "the error is that of the protocol")]
     pub async fn get_at(&self, store: u64, key: &[u8]) -> Result<Bytes, errorpb::Error> {
         let (region, _) = self.region_of(key).await;
         self.get_in(&region, store, key).await
     }
 
     /// The same in the shape that the client believes a region to have.
+    #[expect(clippy::result_large_err, reason = "the error is that of the protocol")]
     pub async fn get_in(
         &self,
         region: &Region,

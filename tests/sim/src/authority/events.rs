@@ -13,7 +13,7 @@ use pitr_format::object_name::{BACKUP_META, checkpoint_path};
 use pitr_format::{Ts, checkpoint_ts};
 use pitr_playground::etcd::memory::MemoryEtcd;
 use pitr_proto::backup::StreamBackupTaskInfo;
-use rand::Rng;
+use rand::RngExt;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, sleep};
 

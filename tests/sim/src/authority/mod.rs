@@ -25,7 +25,7 @@ use pitr_authority::claim::Periods;
 use pitr_format::Ts;
 use pitr_storage::SharedStorage;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tokio::time::{Instant, sleep};
 
 use crate::SimError;

@@ -13,7 +13,7 @@ use pitr_cluster::etcd::EtcdClient;
 use pitr_cluster::tasks::TaskRegistry;
 use pitr_format::object_name::checkpoint_path;
 use pitr_format::{Ts, checkpoint_ts};
-use rand::Rng;
+use rand::RngExt;
 use tokio::time::{Instant, sleep};
 
 use super::doubles::{Beliefs, SimArchive, SimEtcd, SimPdIdentity};
@@ -102,7 +102,7 @@ impl Process {
     }
 
     async fn keep(&self, store: &StoreAuthority) {
-        for renewal in 0u32.. {
+        for renewal in 0..=u32::MAX {
             // Failures are repeated, as everything that needs PD.
             let _ = store.renew(self.name.clone().into()).await;
             if renewal % RENEWALS_PER_MARK == 0 {

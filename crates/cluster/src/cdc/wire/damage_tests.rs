@@ -6,7 +6,6 @@ use pitr_proto::cdcpb::event::Entries;
 use pitr_proto::cdcpb::{ChangeDataEvent, Event as Decoded, ResolvedTs, event};
 use proptest::prelude::*;
 use proptest::sample::Index;
-use prost::Message as _;
 
 use super::*;
 

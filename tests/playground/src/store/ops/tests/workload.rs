@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use pitr_proto::kvrpcpb::{Mutation, MvccGetByKeyRequest, Op};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::client::{Aborted, Client, Plan, Way};
 use crate::store::fixture::Fixture;
