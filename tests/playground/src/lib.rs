@@ -37,3 +37,4 @@ pub use server::StoreAddress;
 
 // See Cargo.toml.
 use ahash as _;
+use num_integer as _;
