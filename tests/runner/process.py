@@ -9,6 +9,7 @@ import shutil
 import signal
 import subprocess
 import tempfile
+import threading
 import time
 
 from runner.jobs import Job, Result
@@ -43,9 +44,17 @@ class Process:
                 job.command, cwd=job.folder, env=environment, stdin=subprocess.DEVNULL, stdout=output, stderr=output, start_new_session=True,
             )
         # Readable once the process has ended. It is reaped only after its group is killed, so that its id cannot be reused before.
-        self.exit_event = os.pidfd_open(self.child.pid)
+        # Not os.pidfd_open, which builds of Python for old versions of glibc lack.
+        self.exit_event, writer = os.pipe()
+        threading.Thread(target=self.close_at_exit, args=[writer], daemon=True).start()
         self.began = self.test_began = time.monotonic()
         self.finished_tests = 0
+
+    def close_at_exit(self, descriptor: int) -> None:
+        # `kill` may have reaped the process already.
+        with contextlib.suppress(ChildProcessError):
+            os.waitid(os.P_PID, self.child.pid, os.WEXITED | os.WNOWAIT)
+        os.close(descriptor)
 
     def fileno(self) -> int:
         return self.exit_event

@@ -109,6 +109,8 @@ impl Authority {
             ExtendedKeyUsagePurpose::ServerAuth,
             ExtendedKeyUsagePurpose::ClientAuth,
         ];
+        // Strict clients, such as Python's, require it.
+        params.use_authority_key_identifier_extension = true;
         let now = SystemTime::now();
         let away = DAY * u32::try_from(subject.days.unsigned_abs()).unwrap_or(u32::MAX);
         params.not_before = (now - 365 * DAY).into();
