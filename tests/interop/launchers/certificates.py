@@ -33,8 +33,6 @@ class Given:
         self.query = f"?ca={ca}&cert={cert}&key={key}"
         self.section = f'[security]\nca-path = "{ca}"\ncert-path = "{cert}"\nkey-path = "{key}"\n'
         self.context = ssl.create_default_context(cafile=str(ca))
-        # A plain `openssl req -x509` makes an authority without the extensions that strict verification requires.
-        self.context.verify_flags &= ~ssl.VERIFY_X509_STRICT
         self.context.load_cert_chain(str(cert), str(key))
 
 

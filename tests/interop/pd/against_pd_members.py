@@ -44,7 +44,7 @@ class Checkpoints(threading.Thread):
         # Twice, because the first advance may be that of a flush which was already finished.
         for _ in range(2):
             before = list(self.known)
-            wait_until("every checkpoint advances", RECOVERY_SECONDS, lambda before=before: all(map(int.__gt__, self.known, before, strict=False)))
+            wait_until("every checkpoint advances", RECOVERY_SECONDS, lambda before=before: all(map(int.__gt__, self.known, before, strict=True)))
 
     def stop(self):
         self.over.set()

@@ -313,7 +313,7 @@ class Healthy(Scraped):
         """Where `Tls` looks for a triple before it makes one."""
         self.tls = self.place.path("tls")
         self.tls.mkdir()
-        self.place.run(*self.NEW, "-x509", "-days", 30, "-keyout", self.tls / "ca.key", "-out", self.tls / "ca.pem")
+        self.place.run(*self.NEW, "-x509", "-addext", "keyUsage=keyCertSign", "-days", 30, "-keyout", self.tls / "ca.key", "-out", self.tls / "ca.pem")
 
     def issue(self, days):
         """A certificate that ends then."""

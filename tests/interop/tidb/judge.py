@@ -51,9 +51,9 @@ def comparable(column: Column, value: bytes | None) -> object:
 
 def difference(columns: list[Column], expected: Iterable[Row], found: Iterable[Row]) -> str | None:
     def unmatched(rows: list[Row], others: list[Row]) -> list[Row]:
-        available, left = collections.Counter(tuple(map(comparable, columns, row, strict=False)) for row in others), []
+        available, left = collections.Counter(tuple(map(comparable, columns, row, strict=True)) for row in others), []
         for row in rows:
-            key = tuple(map(comparable, columns, row, strict=False))
+            key = tuple(map(comparable, columns, row, strict=True))
             available[key] -= 1
             if available[key] < 0:
                 left.append(row)

@@ -341,7 +341,7 @@ def random_schema(name: str, seed: int) -> Schema:
             return f"{rng.uniform(-1, 1):.17f}e{rng.randint(-12, 12)}"
         return rng.choice(VALUES[kind])
 
-    parts = [*map(declared, columns, kinds, strict=False), "n INT"]
+    parts = [*map(declared, columns, kinds, strict=True), "n INT"]
     rng.shuffle(parts)
     if key:
         parts.append(f"PRIMARY KEY ({', '.join(key)}) {rng.choice(('CLUSTERED', 'CLUSTERED', 'NONCLUSTERED'))}")
@@ -355,7 +355,7 @@ def random_schema(name: str, seed: int) -> Schema:
         "ALTER TABLE {t} MODIFY COLUMN n BIGINT FIRST",
     ]
     changes = rng.sample(changes, rng.randint(0, 2))
-    rows = [list(map(value, columns, kinds, strict=False)) for _ in range(rng.randint(6, 30))]
+    rows = [list(map(value, columns, kinds, strict=True)) for _ in range(rng.randint(6, 30))]
     return Schema(name, f"({', '.join(parts)}){partitioning}", columns, rows, changes)
 
 
