@@ -74,6 +74,8 @@ struct State {
     pipelined_at: Option<Instant>,
     /// What is sent to whoever subscribes: TiKV keeps it when a task ends.
     table: Vec<FlushEvent>,
+    /// The table of the flush before the last one.
+    previous_table: Vec<FlushEvent>,
 }
 
 /// The service of a store whose own log backup runs.
@@ -97,20 +99,15 @@ impl StockTikv {
         let mut state = self.0.lock();
         state.flushes[0] += 1;
         state.flushes[1] += 1;
-        state.table = events;
-        drop(state);
-        self.report();
+        state.previous_table = std::mem::replace(&mut state.table, events.clone());
+        state.send(&events);
     }
 
-    /// Sends the progress of the last flush.
+    /// Sends the progress of the last two flushes again. The coordinator may have forgotten it, and one report alone confirms nothing.
     pub fn report(&self) {
         let mut state = self.0.lock();
-        let events = state.table.clone();
-        state.subscribers.retain(|subscriber| {
-            let events = events.clone();
-            let told = Ok(SubscribeFlushEventResponse { events });
-            subscriber.try_send(told).is_ok()
-        });
+        let events = [&state.previous_table[..], &state.table[..]].concat();
+        state.send(&events);
     }
 
     /// Uploads a recorded meta, and counts its log files.
@@ -167,6 +164,14 @@ impl StockTikv {
 }
 
 impl State {
+    fn send(&mut self, events: &[FlushEvent]) {
+        self.subscribers.retain(|subscriber| {
+            let events = events.to_vec();
+            let told = Ok(SubscribeFlushEventResponse { events });
+            subscriber.try_send(told).is_ok()
+        });
+    }
+
     /// Its metrics.
     fn page(&self) -> String {
         let [begun, succeeded, errors] = self.flushes;
@@ -380,7 +385,8 @@ fn a_store_whose_own_log_backup_is_off_is_refused_and_one_that_does_not_tell_is_
             config.advertise_status_addrs = vec![status];
         });
         let archive = Storage::new();
-        let started = start(&cluster, &archive);
+        let plaintext = ["--log.crypter.method", "plaintext"];
+        let started = start_into(&cluster, &archive.url(), &plaintext);
         assert_eq!(started.code, code, "{}{}", started.stdout, started.stderr);
         match code {
             0 => {
