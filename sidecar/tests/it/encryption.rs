@@ -390,6 +390,18 @@ fn a_new_archive_of_stores_that_encrypt_at_rest_needs_a_choice() {
 }
 
 #[test]
+fn a_new_archive_needs_a_choice_if_no_store_shows_whether_it_encrypts_at_rest() {
+    let cluster = Cluster::start_with(|config| config.status_addr = None);
+    let archive = Storage::new();
+    let advice = ["advertise-status-addr", "--log.crypter.method plaintext"];
+    cluster.log_start(&archive.url()).fails_with(75, &advice);
+    assert!(files_below(archive.dir()).is_empty());
+
+    let plaintext = ["--log.crypter.method", "plaintext"];
+    cluster.log_start_with(&archive.url(), &plaintext).json();
+}
+
+#[test]
 fn a_wrong_or_missing_key_is_named_before_anything_is_written() {
     let (key, other) = (KeyFile::new(1), KeyFile::new(2));
     let (cluster, archive, at) = encrypted_archive(&key.url());

@@ -63,6 +63,34 @@ fn changed_bytes_of_a_copy_are_found_and_replaced_within_a_week() {
 }
 
 #[test]
+fn a_new_copy_of_an_archive_with_server_side_encryption_needs_a_choice_of_its_own() {
+    const CONFIG: &str = r#"{"security":{"encryption":{"data-encryption-method":"aes256-ctr"}}}"#;
+    let cluster = Cluster::start_with(|config| {
+        config.advertise_status_addrs = vec![crate::stores::always_answering(CONFIG).to_string()];
+    });
+    let archive = Storage::new();
+    let bucket = Bucket::of(archive.dir());
+    let second = Storage::new();
+    let url = format!("{}&sse=aws:kms", bucket.url());
+    let flags = ["-s", &url, "--copy-to", &second.url()];
+
+    let serve = Sidecar::start_with_args(&cluster, "", &flags);
+    wait_until("the copy is refused", || {
+        let status = cluster.run(&["status", "--json"]);
+        status.stdout.contains("encrypts its data at rest")
+    });
+    serve.stop();
+    assert!(files_below(second.dir()).is_empty());
+
+    let flags = [&flags[..], &["--log.crypter.method", "plaintext"]].concat();
+    let serve = Sidecar::start_with_args(&cluster, "", &flags);
+    wait_until("the copy begins", || {
+        second.dir().join(object_name::BACKUP_META).exists()
+    });
+    serve.stop();
+}
+
+#[test]
 fn serve_maintains_a_copy_that_outlives_the_archive_and_reports_its_lag() {
     let (cluster, archive, second, key) = (
         Cluster::start(),

@@ -339,7 +339,8 @@ fn a_range_delete_just_before_the_end_of_serve_is_recorded() {
 fn times_are_unproven_while_the_metrics_of_a_store_cannot_be_read() {
     let cluster = Cluster::start_with(|config| config.status_addr = None);
     let (client, archive) = (Client::of(&cluster), Storage::new());
-    cluster.log_start(&archive.url()).json();
+    let plaintext = ["--log.crypter.method", "plaintext"];
+    cluster.log_start_with(&archive.url(), &plaintext).json();
     let sidecar = Sidecar::start_with(&cluster, QUICK_CHECKS);
     let defect = || cluster.log_status()["tasks"][0]["verdict"]["defect"].to_string();
     wait_until("the blind detector is reported", || {

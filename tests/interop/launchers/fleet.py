@@ -51,7 +51,16 @@ class Fleet:
         self.start_stores()
         for at in range(self.count):
             self.start_sidecar(at)
+        # A new log needs the configuration of a store.
+        for front in self.fronts:
+            wait_until("the front answers", 60, lambda front=front: self.front_answers(front))
         return self
+
+    def front_answers(self, front: str) -> bool:
+        try:
+            return bool(http(f"{self.security.scheme}://{front}/config", context=self.security.context))
+        except OSError:
+            return False
 
     def start_stores(self):
         advertised = []

@@ -6,14 +6,19 @@ use pitr_cluster::tasks::Task;
 use pitr_copy::{Copier, CopyReport, Options, Schedule};
 use pitr_failure::Failure;
 use pitr_format::Ts;
+use pitr_format::object_name::BACKUP_META;
 use pitr_foundation::storage::uri_of_task;
 use pitr_foundation::time;
 use pitr_jobs::{Job, backoff};
+use pitr_operations::log::plaintext::encryption_at_rest::{
+    COPY_CHOICES, is_encrypted_by_server, require_choice,
+};
 use pitr_operations::status::copies::{self, CopyRecord};
+use pitr_storage::SharedStorage;
 
 use super::host::TaskHost;
 use super::upkeep::Upkeep;
-use crate::config::{ByteSize, Config};
+use crate::config::{ByteSize, Config, StorageUrl};
 use crate::storage;
 
 const FIRST_RUN_DELAY: Duration = Duration::from_secs(1);
@@ -96,6 +101,7 @@ impl Job<TaskHost> for CopyJob {
                     let opened = async {
                         host.check_owner().await?;
                         let copy = storage::copy_environment().open(url.location()?)?;
+                        Box::pin(require_encryption_choice(&host, &url, &copy)).await?;
                         let cache = storage::cache_file(&copy.uri());
                         Ok(
                             Copier::new((runner.open_storage)(&task.info)?, copy, options.clone())
@@ -111,6 +117,27 @@ impl Job<TaskHost> for CopyJob {
             })
             .await
     }
+}
+
+/// Server-side encryption does not pass from an archive to its copy. A copy that exists is continued as it is.
+async fn require_encryption_choice(
+    host: &TaskHost,
+    url: &StorageUrl,
+    copy: &SharedStorage,
+) -> Result<(), Failure> {
+    let TaskHost { runner, task, .. } = host;
+    let backend = task.info.storage.as_ref();
+    if task.is_encrypted() || !backend.is_some_and(is_encrypted_by_server) {
+        return Ok(());
+    }
+    if let Ok(Some(_)) = copy.head(BACKUP_META).await {
+        return Ok(());
+    }
+
+    let clouds = storage::environment_of(&runner.config.storage);
+    let keys = runner.config.encryption.load(clouds)?;
+    let destination = url.location()?.to_backend()?;
+    require_choice(&runner.cluster, &destination, &keys, COPY_CHOICES).await
 }
 
 /// The job never returns, so each of its passes counts as an attempt. The next one starts after `interval`.

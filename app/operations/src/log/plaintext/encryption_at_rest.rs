@@ -21,8 +21,11 @@ pub const SNAPSHOT_CHOICES: &str = "encrypt the snapshot with `--crypter.method`
     encryption with `sse` in an S3 URL. \
     If the storage encrypts by itself, or plaintext is acceptable, add \
     `--crypter.method plaintext`";
+/// Those of a new second copy.
+pub const COPY_CHOICES: &str = "request server-side encryption with `sse` in the URL of the copy too. \
+    If its storage encrypts by itself, or plaintext is acceptable, add `--log.crypter.method plaintext`";
 
-/// Fails if a store encrypts at rest, and the user has chosen neither a key, nor server-side encryption, nor plaintext.
+/// Fails if a store encrypts at rest or no store shows whether it does, and the user has chosen neither a key, nor server-side encryption, nor plaintext.
 pub async fn require_choice(
     cluster: &Cluster,
     storage: &StorageBackend,
@@ -41,24 +44,39 @@ pub async fn require_choice(
     let asked: Vec<_> = cluster.tikv_stores().await?.into_iter().map(ask).collect();
     let mut answers = iter(asked).buffered(CONCURRENT_STORES);
     let mut has_answer = false;
+    let mut unreachable = None;
     while let Some((store, settings)) = answers.next().await {
-        has_answer |= settings.is_ok();
-        if settings.is_ok_and(|settings| settings.encrypts_at_rest()) {
-            let what = "the store encrypts its data at rest, and the backup would not be encrypted";
-            return Err(Failure::new(Code::EncryptionNotChosen, what)
-                .at(format!("store {} at {}", store.id, store.address))
-                .action(choices.to_owned()));
+        let place = format!("store {} at {}", store.id, store.address);
+        match settings {
+            Ok(settings) if settings.encrypts_at_rest() => {
+                let what =
+                    "the store encrypts its data at rest, and the backup would not be encrypted";
+                return Err(Failure::new(Code::EncryptionNotChosen, what)
+                    .at(place)
+                    .action(choices.to_owned()));
+            }
+            Ok(_) => has_answer = true,
+            Err(reason) => unreachable = Some((place, reason)),
         }
     }
-    if !has_answer {
-        tracing::warn!(
-            "cannot check whether the stores encrypt at rest: no status address responds"
-        );
-    }
-    Ok(())
+
+    // One answer suffices, so that a store that is down does not delay the protection.
+    let Some((place, reason)) = unreachable.filter(|_| !has_answer) else {
+        return Ok(());
+    };
+    let what = format!(
+        "cannot determine whether the stores encrypt at rest, because no status address responds: {reason}"
+    );
+    Err(Failure::new(Code::ClusterUnreachable, what)
+        .at(place)
+        .effect("nothing was written, because the backup would not be encrypted")
+        .action(format!(
+            "make `server.advertise-status-addr` of the stores reachable from here, or {choices}"
+        )))
 }
 
-fn is_encrypted_by_server(storage: &StorageBackend) -> bool {
+/// Returns whether the URL requests server-side encryption.
+pub fn is_encrypted_by_server(storage: &StorageBackend) -> bool {
     match &storage.backend {
         Some(Backend::S3(s3)) => !s3.sse.is_empty() || !s3.sse_kms_key_id.is_empty(),
         _ => false,
