@@ -8,12 +8,9 @@ use pitr_format::object_name::REPLICATION_STATE;
 use pitr_format::{EncodedRange, Ts, difference, r_keys};
 use pitr_foundation::{ranges, time};
 
-/// The outcome of a command that has read a period only from `start`, because a gap lies between `--since` and that.
+/// The outcome of a command that has read a period only from `start`, because a gap precedes that.
 pub fn skipped_gap(start: Ts) -> Failure {
-    let what = format!(
-        "the archive lacks changes between `--since` and {}",
-        time::line(start)
-    );
+    let what = format!("the archive lacks changes before {}", time::line(start));
     Failure::new(Code::Unproven, what)
         .effect("only the time after the gap was read")
         .action(format!(

@@ -64,7 +64,7 @@ pub(super) struct Interval {
     to: Option<String>,
     #[command(flatten)]
     present: PresentArgs,
-    /// Set if a gap lies between `--since` and the start of the search.
+    /// Set if a gap has kept the search from reading the whole period.
     #[arg(skip)]
     skipped_gap: OnceLock<Failure>,
 }
@@ -116,7 +116,7 @@ impl Interval {
                 "warning: only the time since {} is searched, because changes are missing before it; `--until` selects an earlier period",
                 time::line(log.moments()[0])
             ));
-            if asked.is_some() && !volume.past.accepts_doubts() {
+            if !volume.past.accepts_doubts() {
                 self.skipped_gap
                     .get_or_init(|| doubts::skipped_gap(log.moments()[0]));
             }

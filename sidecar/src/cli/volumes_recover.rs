@@ -10,6 +10,7 @@ use pitr_failure::{Code, Exit, Failure};
 use pitr_format::Ts;
 use pitr_foundation::plural::counted;
 use pitr_foundation::time;
+use pitr_juicefs::bursts::require_no_gap;
 use pitr_juicefs::recover::{self, Event, Listed, Problem, Recovered, Request, Selection};
 use pitr_volume::path::VolumePath;
 use schemars::JsonSchema;
@@ -184,6 +185,7 @@ pub async fn run(args: Args) -> Outcome {
     total.verified &= args.present.is_reached(recovered.log_end);
     display.out.borrow_mut().print(&Line::Total(total))?;
     recovered.judge()?;
+    require_no_gap(recovered.gap_end, &request.source.policy)?;
     reached(recovered.log_end).map(|()| Exit::Ok)
 }
 
@@ -215,6 +217,7 @@ fn total(
         path,
         tally,
         trust,
+        gap_end,
         ..
     }: &Recovered,
 ) -> Total {
@@ -232,7 +235,7 @@ fn total(
         folders: tally.folders,
         without_attributes: tally.without_attributes,
         missing: tally.missing(),
-        verified: trust.is_exact() && tally.missing() == 0,
+        verified: trust.is_exact() && gap_end.is_none() && tally.missing() == 0,
         is_selection: single.is_none(),
     }
 }

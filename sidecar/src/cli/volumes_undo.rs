@@ -8,6 +8,7 @@ use std::path::PathBuf;
 use indicatif::ProgressBar;
 use pitr_failure::{Exit, advice, command};
 use pitr_foundation::time;
+use pitr_juicefs::bursts::require_no_gap;
 use pitr_juicefs::search::Archived;
 use pitr_juicefs::undo::{self, Action, Change, Event, Mode, Problem, Report, Request, Status};
 use pitr_timeline::Trust;
@@ -232,6 +233,7 @@ pub async fn run(args: Args) -> Outcome {
         judged?;
     }
     report.trust.as_ref().map_or(Ok(()), Trust::require)?;
+    require_no_gap(report.gap_end, &request.source.policy)?;
     reached.map(|()| Exit::Ok)
 }
 
@@ -247,11 +249,16 @@ fn advise(request: &Request, report: &Report) {
         Mode::KeepAdded => " --keep-added",
         Mode::Exact => " --exact",
     };
+    let consent = if request.source.policy.accept_doubts {
+        " --accept-doubts"
+    } else {
+        ""
+    };
     let revert = command!["volumes undo", "{arguments} --revert --yes", Archive];
     let advice = match (report.status, request.reverts) {
         (Status::Planned, false) => advice![
             "nothing was changed. To apply this plan, run ",
-            command!["volumes undo", "{arguments}{mode} --yes", Archive]
+            command!["volumes undo", "{arguments}{mode}{consent} --yes", Archive]
         ],
         (Status::Planned, true) => advice!["nothing was changed. To apply this plan, run ", revert],
         (_, false) => advice![
@@ -288,7 +295,7 @@ fn total(request: &Request, report: &Report) -> Total {
         kept: tally.kept,
         added: tally.added,
         missing: tally.lost + tally.failed,
-        verified: report.trust.as_ref().is_none_or(Trust::is_exact),
+        verified: report.gap_end.is_none() && report.trust.as_ref().is_none_or(Trust::is_exact),
     }
 }
 

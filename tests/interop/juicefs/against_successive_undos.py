@@ -56,6 +56,44 @@ class SuccessiveUndos(AccidentTest):
             self.revert()
             self.assert_tree(damaged)
 
+    def test_a_gap_in_the_search_needs_consent(self) -> None:
+        self.fill()
+        self.settle()
+        metas = self.volume.place.path("archive/v1/backupmeta")
+        earlier = set(metas.iterdir())
+        since, _ = self.damage("rm single0")
+        self.settle()
+        lost = set(metas.iterdir()) - earlier
+        self.damage("touch later")
+        self.settle()
+        for meta in lost:
+            meta.unlink()
+        self.volume.place.tikv_pitr("snapshot", "create", "-u", self.volume.cluster.pd, "--task-name", "demo")
+        self.settle()
+        self.volume.run("gaps", ends=(0, 22))
+
+        undo = "volumes", "undo", "/data", "--since", f"0{since}"
+        self.assertIn("may have missed the accident", self.volume.run(*undo, ends=(23,)).stderr)
+        self.damage("rm single1 single2")
+        self.settle()
+        self.volume.run("volumes", "history", "/data", "--bursts", ends=(23,))
+        copy = self.volume.place.path("copy")
+        self.assertFalse(self.volume.lines("volumes", "recover", "/data", "--to", copy, ends=(23,))[-1]["verified"])
+        self.assertEqual((copy / "single1").read_text(), "single 1")
+
+        plan = self.volume.lines(*undo, ends=(23,))[-1]
+        self.assertFalse(plan["verified"])
+        pasted = "volumes", "undo", "/data", "--since", f"0{plan['before']['tso']}", "--until", f"0{plan['last']['tso']}"
+        for command in undo, undo[:3], pasted:
+            self.assertIn("--accept-doubts", self.volume.run(*command, "--yes", ends=(23,)).stderr)
+        self.assertFalse((self.folder / "single1").exists())
+
+        for status in "applied", "already_done":
+            total = self.volume.lines(*pasted, "--yes", "--accept-doubts")[-1]
+            self.assertEqual((total["status"], total["verified"]), (status, False))
+        self.assertEqual((self.folder / "single1").read_text(), "single 1")
+        self.volume.run(*pasted, "--revert", "--yes")
+
     def test_the_newer_burst_and_then_the_older_one(self) -> None:
         self.undo_both(is_nested=False)
 

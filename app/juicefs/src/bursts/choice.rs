@@ -6,7 +6,7 @@ use pitr_failure::{Code, Failure, advice, command};
 use pitr_format::Ts;
 use pitr_foundation::time::{self, lag};
 use pitr_operations::past::Options;
-use pitr_timeline::LogSource;
+use pitr_timeline::{LogSource, Policy};
 use pitr_volume::path::VolumePath;
 
 use super::activity::PAUSE;
@@ -38,6 +38,8 @@ pub struct Choice {
     pub alternatives: Vec<Burst>,
     /// Why the choice may be wrong or incomplete. Show each to the user.
     pub warnings: Vec<String>,
+    /// The end of a gap in the archive that may hide a part of the accident.
+    pub gap_end: Option<Ts>,
 }
 
 /// Searches typed paths in the last day of the archive, and then as far back as the volume has no gap. `source`: the keys of the volume,
@@ -97,16 +99,13 @@ pub async fn choose_matching(
                 from = first;
                 continue;
             }
-            return Err(
-                nothing_lost(paths, [searched, end], searched > from).at(&log
-                    .data()
-                    .plan()
-                    .slices
-                    .uri),
-            );
+            require_no_gap((searched > from).then_some(searched), &source.policy)?;
+            let uri = &log.data().plan().slices.uri;
+            return Err(nothing_lost(paths, [searched, end], searched > from).at(uri));
         };
         if searched > from {
             choice.warnings.push(missing_before(searched));
+            choice.gap_end = Some(searched);
         }
         choice.warnings.extend(archived.unflushed());
         choice.warnings.append(&mut doubts);
@@ -285,6 +284,7 @@ impl Choice {
             reason,
             alternatives: found,
             warnings,
+            gap_end: None,
         })
     }
 }
@@ -314,6 +314,24 @@ impl Burst {
     fn is_matched_in_size_by(&self, other: &Burst) -> bool {
         other.names >= MIN_RIVAL_NAMES || 2 * other.names > self.names
     }
+}
+
+/// Fails if a search has [skipped a gap](Choice::gap_end), unless the user accepts doubts.
+pub fn require_no_gap(gap_end: Option<Ts>, policy: &Policy) -> Result<(), Failure> {
+    let Some(end) = gap_end.filter(|_| !policy.accept_doubts) else {
+        return Ok(());
+    };
+    let what = format!(
+        "the archive lacks changes before {}, so the search may have missed the accident or a part of it",
+        time::line(end)
+    );
+    Err(Failure::new(Code::Unproven, what)
+        .effect("only the time after the gap was searched")
+        .action(advice![
+            "check with ",
+            command!["gaps", Archive],
+            " whether the accident can lie in the gap. If so, recover the files from a time before it; if not, add `--accept-doubts`"
+        ]))
 }
 
 fn missing_before(searched: Ts) -> String {

@@ -39,7 +39,7 @@ use pitr_volume::path::VolumePath;
 
 pub use self::burst::{Amount, Burst, Counts, Part, Removal};
 use self::changes::Changes;
-pub use self::choice::{Choice, choose, choose_matching};
+pub use self::choice::{Choice, choose, choose_matching, require_no_gap};
 pub use self::deletions::{Deletions, find_deletions};
 pub use self::histogram::{Bar, histogram};
 pub(crate) use self::own_losses::{OwnLosses, own_losses};

@@ -170,6 +170,8 @@ pub struct Recovered {
     pub tally: Tally,
     /// The verdict on the archive at `last_at`.
     pub trust: Trust,
+    /// See [`Choice::gap_end`](crate::bursts::Choice::gap_end).
+    pub gap_end: Option<Ts>,
     /// The end of the log that was read.
     pub log_end: Ts,
 }
@@ -276,7 +278,9 @@ async fn recover(
     let location = Location::of(request, is_folder, Some(selected.base.name()));
     // Before anything is changed, so that a missing program leaves nothing behind.
     let mut reader = Reader::start(log, volume, first, &request.juicefs, request.threads).await?;
-    let work = WorkDir::open(&location.dir, &Identity::of(request, volume, at))?;
+    let mut identity = Identity::of(request, volume, at);
+    identity.gap_end = opened.gap_end.map(Ts::get);
+    let work = WorkDir::open(&location.dir, &identity)?;
     let (files, shown_for) = (selected.forest.clone(), work.reader().to_owned());
     let mut availability = Availability::check(log, volume, files, &request.bucket, &warn).await?;
     let objects = availability.undelete(&shown_for, &warn).await?;
@@ -300,6 +304,7 @@ async fn recover(
         path: location.top,
         tally,
         trust: log.trust_at(last),
+        gap_end: opened.gap_end,
         log_end: log.moments()[1],
     })
 }

@@ -24,6 +24,8 @@ pub(super) struct Opened {
     pub at: Ts,
     /// The last commit of the burst, if `at` was chosen by one.
     pub burst_end: Option<Ts>,
+    /// See [`Choice::gap_end`](crate::bursts::Choice::gap_end).
+    pub gap_end: Option<Ts>,
     pub other_times: OtherTimes,
     pub log: Differences,
 }
@@ -55,20 +57,23 @@ pub(super) async fn open(
     let selection = &request.selection;
     let own_times = || selection.own_times().filter(|_| request.at.is_none());
     let mut burst_end = None;
+    let mut gap_end = None;
     let at = if request.at.is_some() {
         let timeline = &source.timeline;
         let choice = timeline.choice_for(&when, &source.keys, &source.policy);
         choice.await?.restored
     } else if let Some(begun) = begun {
+        gap_end = begun.gap_end.map(Ts::new);
         Ts::new(begun.at)
     } else if let Some(first) = own_times().min().filter(|_| !selection.needs_time()) {
         first
     } else {
         let mounts = mounts_of(request, &source, &volume).await?;
         let paths = selection.paths_without_time(&mounts);
-        let [before, end] = time::search(request, &source, &volume, &paths, events).await?;
-        burst_end = Some(end);
-        before
+        let choice = time::search(request, &source, &volume, &paths, events).await?;
+        burst_end = Some(choice.burst.last);
+        gap_end = choice.gap_end;
+        choice.burst.before()
     };
     if let Some(begun) = begun {
         begun.refuse_other(&Identity::of(request, &volume, at), &request.destination)?;
@@ -121,6 +126,7 @@ pub(super) async fn open(
         volume,
         at,
         burst_end,
+        gap_end,
         other_times,
         log,
     })

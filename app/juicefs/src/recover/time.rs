@@ -9,18 +9,18 @@ use pitr_volume::keys::Kind;
 use pitr_volume::path::VolumePath;
 
 use super::{Event, Request};
-use crate::bursts;
+use crate::bursts::{self, Choice};
 use crate::model::lookup::LastLink;
 use crate::model::tree::{Node, Tree};
 
-/// Returns the time before the most likely accident at or below the typed paths, and its last commit.
+/// Returns the most likely accident at or below the typed paths.
 pub(super) async fn search(
     request: &Request,
     source: &LogSource,
     volume: &str,
     paths: &[VolumePath],
     events: &dyn Fn(Event<'_>),
-) -> Result<[Ts; 2], Failure> {
+) -> Result<Choice, Failure> {
     let (pattern, options) = (request.selection.pattern(), &request.options);
     let choosing = bursts::choose_matching(source, volume, paths, pattern.as_ref(), options);
     let choice = Box::pin(choosing).await.map_err(|failure| {
@@ -37,7 +37,7 @@ pub(super) async fn search(
     for warning in &choice.warnings {
         events(Event::Warning(warning));
     }
-    Ok([choice.burst.before(), choice.burst.last])
+    Ok(choice)
 }
 
 /// A burst is also searched behind a symbolic link, but only the link is copied. Fails if that would recover nothing of the burst.

@@ -38,6 +38,9 @@ pub(super) struct Identity {
     pub at: u64,
     /// The name under which the objects are recorded that it shows again.
     reader: String,
+    /// The TSO of [`Choice::gap_end`](crate::bursts::Choice::gap_end).
+    #[serde(default)]
+    pub gap_end: Option<u64>,
 }
 
 impl Identity {
@@ -48,6 +51,7 @@ impl Identity {
             path: Self::selection_of(request),
             at: at.get(),
             reader: recovery_reader(),
+            gap_end: None,
         }
     }
 

@@ -65,6 +65,9 @@ pub(super) struct Target {
     /// The TSO from which added files are listed, if some may be earlier copies of the lost ones.
     #[serde(default)]
     pub added_since: Option<u64>,
+    /// The TSO of [`Choice::gap_end`](crate::bursts::Choice::gap_end).
+    #[serde(default)]
+    pub gap_end: Option<u64>,
     /// Sorted.
     pub inodes: Vec<u64>,
 }

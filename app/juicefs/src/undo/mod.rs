@@ -195,6 +195,8 @@ pub struct Report {
     pub tally: Tally,
     /// The verdict on the archive at the end of the burst; `None` if only the journal was read.
     pub trust: Option<Trust>,
+    /// See [`Choice::gap_end`](crate::bursts::Choice::gap_end).
+    pub gap_end: Option<Ts>,
 }
 
 impl Report {

@@ -146,6 +146,7 @@ impl Search<'_> {
             has_overwritten: counts.overwritten.files + counts.truncated.files > 0,
             is_rollback: false,
             added_since: burst.earlier_copy.map(|at| at.prev().get()),
+            gap_end: None,
             inodes: burst.inodes().to_vec(),
         }
     }
@@ -212,8 +213,9 @@ impl Search<'_> {
             let context = [since.earlier(CONTEXT_MS), later.min(self.end)];
             // The context may have a gap, or too many changes.
             if let Ok((found, searched)) = self.find(context).await
-                && let Some(choice) = exactly(found, period, searched)
+                && let Some(mut choice) = exactly(found, period, searched)
             {
+                choice.gap_end = searched.is_after_gap.then_some(searched.start.at);
                 return Ok(choice);
             }
         }
@@ -229,9 +231,14 @@ impl Search<'_> {
             (burst.may_begin_before, burst.was_in_progress) = (false, false);
             burst.may_continue = false;
         }
-        let mut choice = exactly(found.clone(), period, searched)
-            .or_else(|| Choice::among(found, searched.start, searched.end))
-            .ok_or_else(|| self.nothing_found())?;
+        let gap_end = searched.is_after_gap.then_some(searched.start.at);
+        let chosen = exactly(found.clone(), period, searched)
+            .or_else(|| Choice::among(found, searched.start, searched.end));
+        let Some(mut choice) = chosen else {
+            bursts::require_no_gap(gap_end, &self.source.policy)?;
+            return Err(self.nothing_found());
+        };
+        choice.gap_end = gap_end;
         if searched.is_after_gap || (searched.start.at > since && !since.is_zero()) {
             choice.warnings.push(format!(
                 "only the time since {} was searched, because the archive lacks the changes before it",

@@ -141,6 +141,10 @@ impl Run<'_> {
             return self.revert().await;
         }
         let (target, earlier) = Box::pin(self.select()).await?;
+        if self.request.applies {
+            bursts::require_no_gap(target.gap_end.map(Ts::new), &self.search.source.policy)
+                .map_err(|failure| failure.effect("nothing was changed"))?;
+        }
         let [first, last] = [target.period()[0].next(), target.period()[1]].map(time::line);
         let subject = if target.is_rollback {
             "period"

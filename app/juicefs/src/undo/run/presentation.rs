@@ -6,6 +6,7 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::PathBuf;
 
 use pitr_failure::Failure;
+use pitr_format::Ts;
 
 use super::Run;
 use crate::diff::Differences;
@@ -96,6 +97,10 @@ impl Run<'_> {
     pub(super) fn report(&self, target: &Target, undo: Option<&Undo>, status: Status) -> Report {
         Report {
             trust: None,
+            gap_end: target
+                .gap_end
+                .filter(|_| !self.request.reverts)
+                .map(Ts::new),
             volume: self.search.volume.clone(),
             period: target.period(),
             arguments: self.search.arguments(target.period()),

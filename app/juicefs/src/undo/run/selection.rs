@@ -1,6 +1,7 @@
 //! Selects the burst of a command, and names the other ones that the user may have to undo.
 
 use pitr_failure::{Code, Failure, advice, command};
+use pitr_format::Ts;
 use pitr_foundation::time;
 
 use super::Run;
@@ -25,7 +26,13 @@ impl Run<'_> {
                     self.explain(&choice);
                     match search.earlier(undos, &choice.burst) {
                         Some(undo) => undo,
-                        None => return Ok((search.target(&choice.burst), None)),
+                        None => {
+                            let target = Target {
+                                gap_end: choice.gap_end.map(Ts::get),
+                                ..search.target(&choice.burst)
+                            };
+                            return Ok((target, None));
+                        }
                     }
                 }
                 Err(failure) if failure.code == Code::KeyNotInLog => {
