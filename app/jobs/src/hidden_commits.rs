@@ -3,14 +3,12 @@
 use std::time::Duration;
 
 use pitr_failure::Failure;
-use pitr_operations::verification::hidden_commits::{self, Search};
+use pitr_operations::verification::hidden_commits::{self, BYTES_PER_STEP, Search};
 
 use crate::host::on_timeline;
 use crate::{Host, Job, Load};
 
 const PAUSE: Duration = Duration::from_secs(120);
-/// About half a million versions, which a store reads in a second or two.
-const BYTES_PER_RUN: u64 = 32 << 20;
 
 /// The search for commits that the change stream omits.
 #[derive(Default)]
@@ -35,7 +33,7 @@ impl<H: Host> Job<H> for HiddenCommits {
         // If the findings cannot be recorded, the next run reads the same keys.
         let mut search = self.search.clone();
         let commits = search
-            .advance(&cluster, host.ranges(), BYTES_PER_RUN)
+            .advance(&cluster, host.ranges(), BYTES_PER_STEP)
             .await?;
 
         if !commits.is_empty() {

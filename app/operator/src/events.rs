@@ -79,6 +79,12 @@ pub fn log_left_behind(task: &str, problem: &Problem) -> Event {
     event(EventType::Warning, "Delete", "LogNotStopped", &note)
 }
 
+/// A log is stopped, although its last point in time is not exact.
+pub fn log_ends_unverified(task: &str, reason: &str) -> Event {
+    let note = format!("The end of log {task:?} is not verified: {reason}");
+    event(EventType::Warning, "Delete", "LogEndsUnverified", &note)
+}
+
 #[cfg(test)]
 mod tests {
     use jiff::Timestamp;

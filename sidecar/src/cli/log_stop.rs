@@ -1,15 +1,11 @@
 //! `log stop`: logs the last commits, and then removes a task and the safepoints that held GC for it.
 
-use std::time::Duration;
-
 use pitr_cluster::tasks::Task;
 use pitr_failure::{Exit, Failure, NextCommand, advice};
-use pitr_format::Ts;
-use pitr_foundation::cluster::Cluster;
-use pitr_foundation::storage::{open_task, quoted};
+use pitr_foundation::storage::quoted;
 use pitr_foundation::storage_url::environment;
 use pitr_foundation::time;
-use pitr_operations::log::{self, flush};
+use pitr_operations::log::{self, last_flush};
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -24,7 +20,7 @@ Examples:
   tikv-pitr log stop --task-name pitr --wait 0s -u PD:2379
 
 This first does what `log flush` does. If the log does not reach the time of the call, or that time
-cannot be restored, the task remains. `--wait 0s` stops it at once, without its latest changes.
+is known not to be exact, the task remains. `--wait 0s` stops it at once, without its latest changes.
 
 Later changes are not logged. To suspend the log without losing changes, use `log pause`.";
 
@@ -60,7 +56,13 @@ pub async fn run(args: Args) -> Outcome {
     let mut flushed = None;
     if !args.limit.max_wait.is_zero() {
         let task = log::find_task(&cluster, &args.task.task_name).await?;
-        let flushing = Box::pin(flush_last(&cluster, &task, args.limit.max_wait));
+        let clouds = environment();
+        let flushing = Box::pin(last_flush::run(
+            &cluster,
+            &task,
+            &clouds,
+            args.limit.max_wait,
+        ));
         flushed = Some(
             flushing
                 .await
@@ -94,28 +96,17 @@ pub async fn run(args: Args) -> Outcome {
         .map_or(Ok(Exit::Ok), Err)
 }
 
-/// A log that has reached the time of the call.
-struct Flushed {
-    end: Ts,
-    /// Why a restore to that time would be unverified.
-    doubt: Option<Failure>,
-}
-
-async fn flush_last(cluster: &Cluster, task: &Task, limit: Duration) -> Result<Flushed, Failure> {
-    let at = cluster.now().await?.min(task.end_ts());
-    let storage = open_task(&task.info, &environment())?;
-    let end = flush::reach(cluster, &storage, at, limit).await?;
-    let doubt = match flush::require_exact(&storage, at).await {
-        Ok(()) => None,
-        Err(failure) if failure.exit() == Exit::Unverified => Some(failure),
-        Err(failure) => return Err(failure),
-    };
-    Ok(Flushed { end, doubt })
-}
-
 fn not_stopped(failure: Failure, task: &Task) -> Failure {
     let stop = NextCommand::log_stop(quoted(&task.name));
+    let remedy = match failure.exit() {
+        Exit::Unverified => failure.action.clone(),
+        _ => "fix the cause".into(),
+    };
     failure
-        .effect("the task is not stopped, because its latest changes could not be restored")
-        .action(advice!["fix the cause, and run this command again. To stop the log without these changes, run ", stop])
+        .effect("the task is not stopped, because its latest changes could not be restored exactly")
+        .action(advice![
+            &remedy,
+            ", and run this command again. To stop the log without these changes, run ",
+            stop
+        ])
 }

@@ -124,6 +124,23 @@ fn hidden_commits_are_found_without_a_snapshot() {
 }
 
 #[test]
+fn hidden_commits_just_before_a_stop_are_found() {
+    let scene = Protected::start("");
+    scene.client.put(b"a0", b"logged");
+    scene.hidden.put(b"a0", b"hidden");
+    let lost = scene.client.now();
+
+    let stop = ["log", "stop", "--task-name", "t"];
+    let refused = scene.cluster.run(&stop);
+    refused.fails_with(23, &["differ", "not stopped", "snapshot create"]);
+    scene.verify(lost).fails_with(23, &["differ"]);
+
+    scene.snapshot();
+    scene.cluster.run(&[&stop[..], &["--json"]].concat()).json();
+    scene.sidecar.stop();
+}
+
+#[test]
 fn a_derived_snapshot_that_has_lost_its_head_does_not_pass_for_one_of_the_cluster() {
     let scene = Protected::start("");
     scene.hidden.put(b"a0", b"lost");

@@ -151,6 +151,24 @@ class Operator(OperatorTest):
         self.kubectl("annotate protectedcluster main tikv-pitr.io/force-delete=true")
         self.kubectl("wait --for=delete protectedcluster/main --timeout=60s")
 
+    def test_deletion_waits_for_the_last_commits_even_without_its_storage_location(self) -> None:
+        self.install()
+        source, _ = self.source()
+        self.apply(self.location(), self.protected(source))
+        self.wait("protectedcluster/main", "Recoverable")
+        task = "-u", source.pd, "--task-name", f"{self.namespace}_main"
+        self.place.tikv_pitr("log", "pause", *task)
+        last_commit = self.now(source)
+
+        self.kubectl("delete protectedcluster/main storagelocation/backups --wait=false")
+        wait_until("the status says why", 120, lambda: "could not be restored" in self.status("protectedcluster", "main").get("problem", ""))
+        self.assertEqual(self.tasks(source), [f"{self.namespace}_main"])
+
+        self.place.tikv_pitr("log", "resume", *task)
+        wait_until("the object is gone", 240, lambda: not self.kubectl("get protectedclusters --output name"))
+        self.assertEqual(self.tasks(source), [])
+        self.place.tikv_pitr("scan", "-s", self.minio.url("main"), "--at", f"0{last_commit}", "--accept-doubts")
+
     def test_a_pause_and_other_keys_reach_the_log(self):
         self.install()
         source = Cluster(self.place, "source").start()

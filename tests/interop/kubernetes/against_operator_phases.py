@@ -238,6 +238,8 @@ class Phases(OperatorTest):
         self.wait("protectedcluster/main", "Protected", seconds=400)
         self.wait_logged(self.now(fleet))
         self.change_the_secret(fleet)
+        # The restarted log would wait as long for its first checkpoint.
+        self.kubectl("annotate protectedcluster main tikv-pitr.io/force-delete=true")
         self.delete("protectedcluster main")
         self.assertEqual(self.tasks(fleet), [])
 

@@ -6,6 +6,7 @@ mod continued_archive;
 pub mod flush;
 pub mod flush_pace;
 pub mod job_reports;
+pub mod last_flush;
 pub mod long_term;
 pub mod lost_history;
 pub mod move_out;

@@ -14,6 +14,9 @@ use pitr_timeline::{Timeline, findings};
 
 const DETAIL: &str = "the log lacks transactions whose client has set a `txn_source` of 256 or more, which sidecars do not receive";
 
+/// About half a million versions, which a store reads in a second or two.
+pub const BYTES_PER_STEP: u64 = 32 << 20;
+
 /// A search that visits all keys in turns.
 #[derive(Clone, Debug, Default)]
 pub struct Search {
@@ -21,6 +24,11 @@ pub struct Search {
 }
 
 impl Search {
+    /// Returns whether the next step begins with the first key.
+    pub fn is_between_turns(&self) -> bool {
+        self.next_key.is_empty()
+    }
+
     /// Continues the search for about `max_bytes` of records, or up to the last key. The next turn then begins with the first.
     pub async fn advance(
         &mut self,

@@ -1,6 +1,7 @@
 //! Protects a cluster: runs the processes, starts the log, removes what is too old, and shows what can be restored.
 
 pub mod decide;
+mod deletion;
 pub mod facts;
 mod long_term;
 
@@ -22,15 +23,12 @@ use sha2::{Digest, Sha256};
 
 use self::decide::{LogChange, PAUSED_BY_SPEC, Plan};
 use self::facts::{ClusterFacts, CopyFacts, Deployed, Facts, Storage};
-use crate::api::{ApiError, KubernetesApi, has_finalizer};
-use crate::conditions::{Finding, Truth, conditions_of};
+use crate::api::{ApiError, KubernetesApi};
 use crate::context::Context;
 use crate::credentials::check_host;
 use crate::events;
 use crate::job_state::JobState;
-use crate::kinds::{
-    ProtectedCluster, ProtectedClusterSpec, ProtectedClusterStatus, StorageLocation,
-};
+use crate::kinds::{ProtectedCluster, ProtectedClusterSpec, StorageLocation};
 use crate::location::{Location, read_secret};
 use crate::objects::pod::MasterKeySource;
 use crate::objects::serve::names_domain;
@@ -39,15 +37,8 @@ use crate::problem::Problem;
 
 /// Keeps the object until its log is stopped: a log without a reader would block GC.
 const FINALIZER: &str = "tikv-pitr.io/stop-log";
-/// Annotation that lets an object go although its log cannot be stopped.
-const FORCE_DELETE: &str = "tikv-pitr.io/force-delete";
-/// How long a deletion waits for the last commits to reach the archive.
-const LAST_FLUSH_LIMIT: Duration = Duration::from_secs(30);
 /// How long PD keeps the history that a paused log needs.
 const PAUSE_TTL: Duration = Duration::from_secs(24 * 3600);
-
-/// Time between two looks whether a Job has ended that is being deleted.
-const JOB_END_POLL: Duration = Duration::from_secs(1);
 
 /// Brings everything that belongs to a cluster up to date.
 pub async fn reconcile(
@@ -57,7 +48,7 @@ pub async fn reconcile(
     let api = &context.api;
     let task = decide::task_name(api.namespace(), &object.name_any());
     if object.metadata.deletion_timestamp.is_some() {
-        return delete(&object, &context).await;
+        return deletion::delete(&object, &context).await;
     }
     api.add_finalizer(&*object, FINALIZER).await?;
     let owner = Owner::of(&*object);
@@ -301,97 +292,9 @@ async fn change_log(
     Ok(())
 }
 
-/// Stops the log and lets the object go. Kubernetes deletes what it owns; the archive stays.
-async fn delete(object: &ProtectedCluster, context: &Context) -> Result<Action, ApiError> {
-    let api = &context.api;
-    let task = decide::task_name(api.namespace(), &object.name_any());
-    if !has_finalizer(object, FINALIZER) {
-        return Ok(Action::await_change());
-    }
-    // One that still runs could start the log after it was stopped.
-    let jobs = api.list::<Job>(OWNER_LABEL, &Owner::of(object).uid).await?;
-    if !jobs.is_empty() {
-        for job in jobs
-            .iter()
-            .filter(|job| job.metadata.deletion_timestamp.is_none())
-        {
-            api.delete::<Job>(&job.name_any()).await?;
-        }
-        return Ok(Action::requeue(JOB_END_POLL));
-    }
-    let certificates = read_secret(api, object.spec.cluster.tls_secret.as_deref()).await?;
-    let stopped = match connect(object, context, &certificates).await {
-        Ok(cluster) => {
-            // A log that is paused or broken must not block the deletion.
-            if let Ok((Some(location), _)) = read_storage(api, &object.spec.storage).await
-                && let Err(failure) = Box::pin(flush_log(&cluster, &location)).await
-            {
-                tracing::warn!(
-                    task,
-                    reason = failure.one_line(),
-                    "the archive lacks the changes after its last checkpoint"
-                );
-            }
-            stop_log(&cluster, &task).await.map_err(Problem::from)
-        }
-        Err(problem) => Err(problem),
-    };
-    let uid = object.metadata.uid.as_deref().unwrap_or_default();
-    context.connections.forget(uid);
-    let is_forced = object
-        .annotations()
-        .get(FORCE_DELETE)
-        .is_some_and(|value| value == "true");
-    if let Err(problem) = stopped {
-        if !is_forced {
-            let status = cannot_stop(object, &task, &problem, Timestamp::now());
-            return context.finish(object, &status, false).await;
-        }
-        api.report(object, &events::log_left_behind(&task, &problem))
-            .await;
-    }
-    api.remove_finalizer(object, FINALIZER).await?;
-    Ok(Action::await_change())
-}
-
-async fn flush_log(cluster: &Cluster, location: &Location) -> Result<(), Failure> {
-    let storage = location
-        .clouds
-        .open_existing(&pitr_storage::Location::parse(&location.url)?)?;
-    let now = cluster.now().await?;
-    log::flush::reach(cluster, &storage, now, LAST_FLUSH_LIMIT)
-        .await
-        .map(drop)
-}
-
 async fn stop_log(cluster: &Cluster, task: &str) -> Result<(), Failure> {
     match log::stop::stop(cluster, task, &[]).await {
         Err(failure) if failure.code != Code::TaskNotFound => Err(failure),
         _ => Ok(()),
-    }
-}
-
-fn cannot_stop(
-    object: &ProtectedCluster,
-    task: &str,
-    problem: &Problem,
-    now: Timestamp,
-) -> ProtectedClusterStatus {
-    let what = format!("log {task:?} cannot be stopped: {}", problem.what);
-    let finding = Finding {
-        kind: decide::PROTECTED,
-        truth: Truth::Unknown,
-        reason: "Deleting",
-        message: what.clone(),
-    };
-    ProtectedClusterStatus {
-        conditions: conditions_of(object, vec![finding], now),
-        problem: Some(what),
-        next_step: Some(format!(
-            "{}; if the cluster no longer exists: `kubectl annotate protectedcluster {} {FORCE_DELETE}=true`",
-            problem.next_step.trim_end_matches('.'),
-            object.name_any()
-        )),
-        ..object.status.clone().unwrap_or_default()
     }
 }
