@@ -38,14 +38,14 @@ pub async fn run(
     let end = flush::reach(cluster, &storage, at, limit).await?;
     let is_searched = Box::pin(record_hidden_commits(cluster, task, &storage, deadline)).await?;
 
-    let doubt = match flush::require_exact(&storage, at).await {
+    let unproven = match flush::require_exact(&storage, at).await {
         Ok(()) => (!is_searched).then(|| unfinished_search(&storage)),
         // The log of BR is never proven, and must be stoppable.
         Err(failure) if failure.code == Code::Unproven => Some(failure),
         Err(failure) => return Err(failure),
     };
-    let doubt = doubt.map(|doubt| {
-        doubt.action(advice![
+    let doubt = unproven.map(|failure| {
+        failure.action(advice![
             "before you give the cluster up, compare it with the archive: ",
             command!["verify live", Cluster, Archive]
         ])
