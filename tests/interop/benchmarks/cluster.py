@@ -4,7 +4,7 @@ Four fifths of the rows are loaded before the first snapshot, and one fifth is a
 overwritten, and then every fifth. This runs once with TiKV's own log, and once with a sidecar.
 PITR_RELEASED names an earlier tikv-pitr to compare with, and BR a `br` for a second baseline.
 
-The case `overhead` measures what a log costs a store under a steady load; see overhead.py."""
+The case `overhead` measures what a log costs a store under a steady load; see overhead.py. For `doubt`, see doubt.py."""
 
 import argparse
 import contextlib
@@ -24,6 +24,7 @@ from harness.workplace import START_SECONDS, Failure, Workplace, wait_until
 from interop.benchmarks import overhead
 from interop.benchmarks.bare_restore import BareRestore
 from interop.benchmarks.cost import HEADER, Cost, measured, median, run
+from interop.benchmarks.doubt import Doubt
 from interop.launchers.programs import program
 from interop.launchers.tidb import TidbCluster
 from interop.launchers.tikv_stores import LOG_START_FLAGS, TikvCluster, version
@@ -33,7 +34,7 @@ SUMMARY = "tikv-pitr/restored-files"
 STEP_SECONDS = 4 * 3600
 CASES = [
     "verify-live", "verify-data", "verify-restore", "appended", "scattered", "sparse", "snapshot", "checksum", "appended-checksum", "unsummarized",
-    "derived", "audit", "overhead",
+    "derived", "audit", "doubt", "overhead",
 ]
 MODES = {"builtin": "TiKV's own log", "sidecar": "a sidecar's log"}
 # What `serve` logs at the end of an audit.
@@ -228,6 +229,9 @@ class Bench:
         per_gigabyte(cost, gigabytes).show("  per GB", f"{cost.seconds / self.last_snapshot.seconds:.2f} times as long as the snapshot")
         per_gigabyte(self.last_snapshot, gigabytes).show("  baseline: the snapshot of everything, per GB")
 
+    def doubt(self) -> None:
+        Doubt(self.place, self.program, self.source, is_builtin=self.is_builtin).run(5 * self.fifth, self.row_bytes)
+
     def run(self) -> None:
         appended, whole = self.fill()
         sparse = scattered = appended
@@ -329,11 +333,13 @@ def main(argv: list[str] | None = None) -> None:
         os.environ.update(WITHOUT_SHA)
     for row_bytes, mode in itertools.product(args.row_bytes, args.mode):
         print(f"\n{args.gb} GB in rows of {row_bytes} bytes, {MODES[mode]}, {'with' if has_sha else 'without'} SHA instructions; {version()}")
-        if set(args.only) - {"audit", "overhead"}:
+        if set(args.only) - {"audit", "doubt", "overhead"}:
             # Released versions use the instructions whatever the mask is.
             measure(args, mode, row_bytes, None if args.without_sha else os.environ.get("PITR_RELEASED"), Bench.run)
         if "audit" in args.only:
             measure(args, mode, row_bytes, None, Bench.audit)
+        if "doubt" in args.only:
+            measure(args, mode, row_bytes, None, Bench.doubt)
 
 
 if __name__ == "__main__":
