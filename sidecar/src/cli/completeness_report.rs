@@ -182,7 +182,10 @@ pub(super) fn text(assessment: &Assessment) -> String {
         lines.push(format!("warning:  {warning}"));
     }
 
-    lines.push(assessment.archive.window().sentence(None));
+    // The verdict above concerns one point in time, and a snapshot hides the doubts before it.
+    let window = assessment.archive.window();
+    lines.push(window.sentence(None));
+    lines.extend(window.doubt_lines());
     lines.join("\n")
 }
 

@@ -202,6 +202,9 @@ fn a_restart_of_all_replicas_is_unproven_until_serve_has_taken_a_snapshot() {
     );
     let earlier = logged.restore(&["--restored-ts", &unwatched.to_string()]);
     assert_eq!(earlier.code, 23, "{}", earlier.stderr);
+    // The advice of that restore is to run this command.
+    let gaps = tikv_pitr(&["gaps", "-s", &logged.archive.url()]).stdout;
+    assert!(gaps.contains("Unproven from"), "{gaps}");
 }
 
 #[test]

@@ -167,7 +167,7 @@ class Operator(OperatorTest):
         self.place.tikv_pitr("log", "resume", *task)
         wait_until("the object is gone", 240, lambda: not self.kubectl("get protectedclusters --output name"))
         self.assertEqual(self.tasks(source), [])
-        self.place.tikv_pitr("scan", "-s", self.minio.url("main"), "--at", f"0{last_commit}", "--accept-doubts")
+        self.place.tikv_pitr("scan", "-s", self.minio.url("main"), "--at", last_commit)
 
     def test_a_pause_and_other_keys_reach_the_log(self):
         self.install()
