@@ -1,4 +1,4 @@
-//! What precedes the stop of a log: it reaches the present, and that time is judged.
+//! Flushes a log before it is stopped, and checks that its end can be restored exactly.
 
 use std::time::Duration;
 
@@ -20,12 +20,12 @@ use crate::verification::hidden_commits::{self, BYTES_PER_STEP, Search};
 pub struct Flushed {
     /// The end of the log.
     pub end: Ts,
-    /// Why a restore to that time would be unverified, or may be wrong.
+    /// The reason why a restore to that time is unproven, if it is.
     pub doubt: Option<Failure>,
 }
 
-/// Fails if the log does not reach the present within `limit`, or if that time is known not to be exact. Only a running task can
-/// get the snapshot that heals it.
+/// Fails if the log does not reach the present within `limit`, or if that time is known not to be exact.
+/// The caller must then keep the task, because `serve` takes the snapshot that repairs the log only while it exists.
 pub async fn run(
     cluster: &Cluster,
     task: &Task,
@@ -53,7 +53,8 @@ pub async fn run(
     Ok(Flushed { end, doubt })
 }
 
-/// Nothing searches for the commits that sidecars have missed once the task is gone. Returns whether all keys were searched in time.
+/// Records the commits that sidecars have missed, because no job searches for them after the stop.
+/// Returns whether all keys were searched before the deadline.
 async fn record_hidden_commits(
     cluster: &Cluster,
     task: &Task,
@@ -86,7 +87,8 @@ async fn record_hidden_commits(
 }
 
 fn unfinished_search(storage: &SharedStorage) -> Failure {
-    let what = "the time was too short to search all keys for transactions with a `txn_source` of 256 or more, which sidecars do not receive";
+    let what = "the time was too short to search all keys for transactions with a `txn_source` of 256 or more, \
+        which sidecars do not receive";
     Failure::new(Code::Unproven, what)
         .at(storage.uri())
         .effect("if a client sets that field, a restore may lack its latest transactions")

@@ -1,4 +1,5 @@
-//! Ends the log of a ProtectedCluster that is being deleted. Kubernetes deletes the objects that it owns; the archive stays.
+//! Ends the log of a ProtectedCluster that is being deleted.
+//! Kubernetes deletes the objects that it owns; the archive stays.
 
 use std::time::Duration;
 
@@ -22,11 +23,11 @@ use crate::location::read_secret;
 use crate::objects::{OWNER_LABEL, Owner};
 use crate::problem::Problem;
 
-/// Annotation that lets an object go although its log cannot be flushed or stopped.
+/// This annotation allows the deletion of an object although its log cannot be flushed or stopped.
 const FORCE_DELETE: &str = "tikv-pitr.io/force-delete";
-/// How long one attempt waits for the last commits to reach the archive.
+/// One attempt waits this long for the last commits to reach the archive.
 const LAST_FLUSH_LIMIT: Duration = Duration::from_secs(30);
-/// How often the deleted Jobs are checked until they have ended.
+/// The deleted Jobs are checked at this interval until they have ended.
 const JOB_END_POLL: Duration = Duration::from_secs(1);
 
 /// Flushes and stops the log, and then removes the finalizer.
@@ -39,7 +40,7 @@ pub(super) async fn delete(
     if !has_finalizer(object, FINALIZER) {
         return Ok(Action::await_change());
     }
-    // One that still runs could start the log after it was stopped.
+    // A Job that still runs could start the log after it was stopped.
     let jobs = api.list::<Job>(OWNER_LABEL, &Owner::of(object).uid).await?;
     if !jobs.is_empty() {
         for job in jobs
@@ -88,7 +89,8 @@ pub(super) async fn delete(
     Ok(Action::await_change())
 }
 
-/// A foreground deletion, or that of the namespace, removes the Deployments first. Their log can never advance, and would only block GC.
+/// A foreground deletion, or that of the namespace, removes the Deployments first.
+/// The log can then never advance, and waiting for it would only block GC.
 async fn has_processes(object: &ProtectedCluster, api: &KubernetesApi) -> Result<bool, ApiError> {
     let deployments: Vec<Deployment> = api.list(OWNER_LABEL, &Owner::of(object).uid).await?;
     Ok(deployments
@@ -133,7 +135,8 @@ fn cannot_stop(
         conditions: conditions_of(object, vec![finding], now),
         problem: Some(what),
         next_step: Some(format!(
-            "{}; if the cluster no longer exists, or its latest changes are not needed: `kubectl annotate protectedcluster {} {FORCE_DELETE}=true`",
+            "{}; if the cluster no longer exists, or its latest changes are not needed: \
+             `kubectl annotate protectedcluster {} {FORCE_DELETE}=true`",
             problem.next_step.trim_end_matches('.'),
             object.name_any()
         )),

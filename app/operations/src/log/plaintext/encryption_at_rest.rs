@@ -21,11 +21,12 @@ pub const SNAPSHOT_CHOICES: &str = "encrypt the snapshot with `--crypter.method`
     encryption with `sse` in an S3 URL. \
     If the storage encrypts by itself, or plaintext is acceptable, add \
     `--crypter.method plaintext`";
-/// Those of a new second copy.
+/// The choices for a new second copy.
 pub const COPY_CHOICES: &str = "request server-side encryption with `sse` in the URL of the copy too. \
     If its storage encrypts by itself, or plaintext is acceptable, add `--log.crypter.method plaintext`";
 
-/// Fails if a store encrypts at rest or no store shows whether it does, and the user has chosen neither a key, nor server-side encryption, nor plaintext.
+/// Fails if a store encrypts at rest or no store shows whether it does,
+/// unless the user has chosen a key, server-side encryption or plaintext.
 pub async fn require_choice(
     cluster: &Cluster,
     storage: &StorageBackend,
