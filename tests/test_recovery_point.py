@@ -2,7 +2,6 @@
 
 import contextlib
 import json
-import pathlib
 import signal
 import tempfile
 import unittest
@@ -10,6 +9,7 @@ from typing import Any
 
 from harness.parts import Cluster
 from harness.polling import commit
+from harness.releases import archived_checkpoint
 from harness.txn_client import TxnClient
 from harness.workplace import START_SECONDS, TARGET, Workplace, end, wait_until
 
@@ -38,8 +38,8 @@ class RecoveryPoint(unittest.TestCase):
         wait_until(f"flushes every {seconds} s", START_SECONDS, is_shown)
 
     def wait_archived(self) -> None:
-        now, folder = self.client.now(), self.archive / "v1/global_checkpoint"
-        wait_until("the checkpoint", START_SECONDS, lambda: any(int.from_bytes(file.read_bytes(), "little") >= now for file in folder.glob("*.ts")))
+        now = self.client.now()
+        wait_until("the checkpoint", START_SECONDS, lambda: archived_checkpoint(self.archive) >= now)
 
     def test_only_the_protected_task_is_flushed_on_request(self) -> None:
         self.place.tikv_pitr("log", "start", "-u", self.cluster.pd, "--task-name", "pitr", "--prefix", "r", "-s", self.archive)
@@ -48,16 +48,18 @@ class RecoveryPoint(unittest.TestCase):
         self.wait_archived()
         other = self.place.path("other")
         self.place.tikv_pitr("log", "start", "-u", self.cluster.pd, "--task-name", "other", "--prefix", "z", "-s", other)
-        before = count_metas(self.archive)
+        commits: list[int] = []
 
-        # Sidecars poll the keys that begin with `r`.
-        for key in b"r1", b"r2", b"r3":
-            commit(self.client, {key: b"value"})
+        def has_left_other_behind() -> bool:
+            # Sidecars poll the keys that begin with `r`.
+            commits.append(commit(self.client, {b"r%d" % len(commits): b"value"}))
             self.wait_archived()
+            # A task flushes by itself when it starts, so its first rounds do not count.
+            return len(commits) >= 3 and archived_checkpoint(other) < commits[-3]
 
+        wait_until("three flushes of the protected task without one of the other", START_SECONDS, has_left_other_behind)
         self.place.tikv_pitr("log", "flush", "-u", self.cluster.pd, "--task-name", "pitr")
-        self.assertEqual(len(self.place.tikv_pitr("scan", "-s", self.archive, "--json").splitlines()), 3)
-        self.assertLess(count_metas(other), count_metas(self.archive) - before - 1)
+        self.assertEqual(len(self.place.tikv_pitr("scan", "-s", self.archive, "--json").splitlines()), len(commits))
         self.assertIn("the stores are asked to flush every 5s", self.place.tikv_pitr("status", "-u", self.cluster.pd, ends=(0, 21)))
 
     def test_a_new_log_is_protected_before_its_first_regular_flush(self) -> None:
@@ -70,18 +72,17 @@ class RecoveryPoint(unittest.TestCase):
         wait_until("the log is protected", DEFAULT_FLUSH_SECONDS - 10, is_protected)
         self.assertEqual(len(self.place.tikv_pitr("scan", "-s", self.archive, "--json").splitlines()), 1)
 
-    def test_an_archive_of_an_older_version_needs_a_setting(self) -> None:
+    def test_an_archive_that_br_began_gets_the_same_pace(self) -> None:
         self.place.tikv_pitr("log", "start", "-u", self.cluster.pd, "--task-name", "pitr", "-s", self.archive)
         # As after `br log start`.
         for file in self.archive.glob("tikv-pitr/catalog/**/*"):
             with contextlib.suppress(IsADirectoryError):
                 file.unlink()
-        (self.archive / "tikv-pitr/catalog-additions").unlink()
+        (self.archive / "tikv-pitr/holds/format=2.json").unlink()
 
         auto = "--set=log-backup.max-flush-interval=auto"
         for flags, seconds, limit in [
-            (["--retention=7d"], 180, "older_archive"),
-            (["--retention=7d", auto], 5, "minimum"),
+            (["--retention=7d"], 5, "minimum"),
             (["--retention=90d", auto], 34, "object_budget"),
             ([auto], 5, "minimum"),
             (["--retention=7d", "--set=log-backup.max-flush-interval=3m"], 180, "setting"),
@@ -89,7 +90,3 @@ class RecoveryPoint(unittest.TestCase):
             process = self.serve(*flags)
             self.wait_for_pace(seconds, limit)
             end(process, signal.SIGTERM)
-
-
-def count_metas(archive: pathlib.Path) -> int:
-    return len(list(archive.glob("v1/backupmeta/*.meta")))

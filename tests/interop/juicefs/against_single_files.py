@@ -11,8 +11,8 @@ import unittest
 
 from harness.workplace import JUICEFS, TARGET, end
 from interop.juicefs.logged_volume import LoggedVolume
+from interop.juicefs.user import NOBODY, as_user
 
-NOBODY = 65534
 NO_LINKS = '#include <errno.h>\nextern "C" { int link() { errno = EPERM; return -1; } int linkat() { return link(); } }'
 # Starts JuiceFS after another socket has taken its port, if that port is still available.
 PORT_TAKEN_FIRST = f"""#!{sys.executable}
@@ -106,7 +106,7 @@ class SingleFiles(unittest.TestCase):
         def recover(at: int) -> subprocess.CompletedProcess[str]:
             command = [program, "volumes", "recover", "/notes", "--at", str(at), "--to", self.copy, "-s", archive, "--juicefs", juicefs]
             environment = dict.fromkeys(("HOME", "TMPDIR"), str(place.path("home")))
-            return subprocess.run(command, user=NOBODY, group=NOBODY, extra_groups=[], env=environment, capture_output=True, text=True, timeout=600)
+            return subprocess.run([*as_user(NOBODY), *command], env=environment, capture_output=True, text=True, timeout=600)
 
         done = recover(readable)
         self.assertEqual(done.returncode, 0, done)

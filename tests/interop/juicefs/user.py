@@ -17,6 +17,11 @@ ROOT_USER, NOBODY = 0, 65534
 TURN_SECONDS = 0.01
 
 
+def as_user(uid: int) -> list[str]:
+    """The prefix of a command. With its `user` argument, `subprocess` would fork, and the threads of gRPC can abort the child."""
+    return ["setpriv", f"--reuid={uid}", f"--regid={uid}", "--clear-groups"]
+
+
 def printed_command(text: str, word: str) -> str:
     """The last command in some advice that has this word."""
     commands: list[str] = [command for command in re.findall(r"`(tikv-pitr [^`]+)`", text) if word in command.split()]
@@ -74,7 +79,7 @@ class User:
 
     def start(self, command: str, output: int) -> subprocess.Popen[str]:
         return subprocess.Popen(
-            ["bash", "-c", command], user=self.uid, group=self.uid, extra_groups=[], cwd=self.home, env=self.environment,
+            [*as_user(self.uid), "bash", "-c", command], cwd=self.home, env=self.environment,
             stdin=subprocess.DEVNULL, stdout=output, stderr=output, text=True, errors="replace",
         )
 
