@@ -1,12 +1,10 @@
 """When `serve` takes snapshots by default, and how fast."""
 
-import hashlib
-import json
 import signal
 import time
 import unittest
 
-from harness.job_tests import CATALOG, DIGEST_BYTES, WithCluster, flip_bit
+from harness.job_tests import WithCluster, flip_bit
 from harness.months import DAY_SECONDS
 from harness.protected_cluster import CONFIRMED, TAKEN, checkpoint
 from harness.workplace import end
@@ -33,23 +31,15 @@ class Schedule(WithCluster):
         _, second, third = (entry["at"] >> 18 for entry in self.catalog()["snapshots"])
         self.assertGreaterEqual(third - second, DAY_SECONDS * 1000)
 
-    def test_an_archive_of_a_released_version_keeps_its_schedule_until_one_setting_changes_it(self) -> None:
+    def test_an_archive_without_a_recorded_schedule_gets_the_default_and_a_setting_changes_it(self) -> None:
         it = self.it
         it.load(10, 1, 100, 100)
         it.json("log", "start", "-u", it.cluster.pd, "-s", it.bucket.url, "--task-name", "released")
-        for path, stored in it.bucket.contents(CATALOG).items():
-            start = stored.index(b"{")
-            members = {name: value for name, value in json.loads(stored[start:-DIGEST_BYTES]).items() if name != "upkeep"}
-            text = stored[:start] + json.dumps(members).encode()
-            it.bucket.replace(path, text + hashlib.sha256(text).digest())
         it.protect()
-        self.assertEqual(self.task()["snapshot_interval"], {"min_seconds": DAY_SECONDS, "max_seconds": DAY_SECONDS})
-        it.advance(DAY_SECONDS)
-        self.wait_for_job("the daily snapshot", lambda: it.logged(TAKEN) == 2)
+        self.wait_for_job("the default", lambda: "by need, at least every 7d" in self.status())
 
-        for setting, shown in ("auto", "by need, at least every 7d"), ("6h", "; every 6h"):
-            self.restart(f"--set=snapshot-interval={setting}")
-            self.wait_for_job(shown, lambda shown=shown: shown in self.status())  # type: ignore[misc]
+        self.restart("--set=snapshot-interval=6h")
+        self.wait_for_job("the setting", lambda: "; every 6h" in self.status())
 
     def test_a_shorter_period_frees_a_full_storage_although_only_one_snapshot_remains(self) -> None:
         it = self.it

@@ -50,7 +50,7 @@ class Vendors(WithStandIn):
             self.json(*keep)
         self.log_start(self.source, "--single-writer")
         self.json(*keep)
-        self.assertEqual(len(self.read_all(f"{ARCHIVE}/tikv-pitr/holds/before-upgrade")), 1)
+        self.assertEqual([pin["name"] for pin in self.json("keep", "-s", self.url)["held"]], ["before-upgrade"])
 
     def test_tencent_cos(self) -> None:
         self.start(services.TencentCos)

@@ -10,22 +10,21 @@ mod generations;
 mod loss;
 
 use pitr_env::{Clock, back_off};
-use pitr_format::catalog::{self, ADDITIONS, CATALOG_DIR, CURRENT, Catalog, CatalogError};
-use pitr_storage::{Storage, StorageError, empty_if_oversized};
+use pitr_format::catalog::{self, CATALOG_DIR, CURRENT, Catalog, CatalogError, MARKER};
+use pitr_storage::{Storage, empty_if_oversized};
 
 pub(crate) use self::generations::contended;
 use self::generations::{CATALOG, newest};
 pub use self::generations::{Generations, Series};
 #[doc(hidden)]
-pub use self::loss::{LOST_CATALOG_PIN, guard_against_loss};
+pub use self::loss::LOST_CATALOG_PIN;
 use crate::damage::Damage;
 use crate::error::ArchiveError;
 use crate::fetch::{ATTEMPTS, get};
+use crate::upgrade;
 
 /// Attempts of a read or a change that other writers get in the way of.
 const CONTENDED_ATTEMPTS: u32 = 16;
-/// Folder of the numbered successors of [`ADDITIONS`] in a copy, which cannot overwrite that object. Each has the same form.
-pub const FINDINGS_DIR: &str = "tikv-pitr/findings/";
 
 /// The catalog as it was found.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -39,68 +38,46 @@ pub struct StoredCatalog {
 /// Reads the catalog in two requests. Fails if its newest generation is known to exist, and neither copy can be read.
 pub async fn read(storage: &dyn Storage, clock: &dyn Clock) -> Result<StoredCatalog, ArchiveError> {
     let mut stored = read_newest(storage, clock).await?;
-    if stored.catalog.generation > 0 && !stored.catalog.lacks_additions() {
+    if is_current(&stored.catalog) {
         return Ok(stored);
     }
 
-    let additions = read_copy(storage, clock, ADDITIONS).await?;
-    let has_existed = additions.is_some();
-    if has_existed && stored.catalog.generation == 0 {
-        // Another process may have written the first generation since.
-        stored = read_newest(storage, clock).await?;
-    }
-    if stored.catalog.lacks_additions() || stored.catalog.generation == 0 {
-        recover_additions(storage, clock, additions, &mut stored.catalog).await?;
-    }
-    if has_existed && stored.catalog.generation == 0 {
-        loss::assume_the_worst(&mut stored.catalog, clock);
+    let has_additions = Box::pin(upgrade::adopt(storage, clock, &mut stored.catalog)).await?;
+    let is_absent = stored.catalog.generation == 0;
+    let has_marker = storage.head(MARKER).await?.is_some();
+    if has_marker || (is_absent && has_additions) {
+        // Another process may have committed a generation since, and deleted objects that were to be adopted.
+        let newest = read_newest(storage, clock).await?;
+        if is_current(&newest.catalog) {
+            return Ok(newest);
+        }
+        if is_absent {
+            loss::assume_the_worst(&mut stored.catalog, clock);
+        }
     }
     Ok(stored)
 }
 
-/// Restores the members that a released version has dropped, or that were lost with the catalog. Without an intact copy, the entries
-/// for released versions remain.
-async fn recover_additions(
-    storage: &dyn Storage,
-    clock: &dyn Clock,
-    stored: Option<Result<Catalog, Damage>>,
-    catalog: &mut Catalog,
-) -> Result<(), ArchiveError> {
-    let may_have_successors =
-        stored.is_some() && (catalog.copy.is_some() || catalog.generation == 0);
-    let mut additions = match stored {
-        Some(Ok(additions)) => additions,
-        _ => catalog.additions(),
-    };
+fn is_current(catalog: &Catalog) -> bool {
+    catalog.generation > 0 && !catalog.is_outdated()
+}
 
-    if may_have_successors {
-        for (_, path) in list_findings(storage).await?.iter().rev() {
-            if let Some(Ok(newer)) = read_copy(storage, clock, path).await? {
-                // Merged, because a copy that has become an archive overwrites `ADDITIONS`, which is then the newer one.
-                for finding in newer.findings() {
-                    additions.put_finding(finding);
-                }
-                break;
-            }
-        }
+/// Brings an archive to the current format, after which older programs refuse it. It can be interrupted and repeated, and then also
+/// writes a lost marker again. An archive without a catalog is migrated by its first [`update`].
+pub async fn migrate(storage: &dyn Storage, clock: &dyn Clock) -> Result<(), ArchiveError> {
+    if is_current(&update(storage, clock, upgrade::complete).await?) {
+        finish_migration(storage).await?;
     }
-
-    catalog.adopt_additions(&additions);
     Ok(())
 }
 
-/// Returns the numbers and paths of the objects in [`FINDINGS_DIR`], oldest first.
-pub async fn list_findings(storage: &dyn Storage) -> Result<Vec<(u64, String)>, StorageError> {
-    let listed = match storage.list(FINDINGS_DIR).await {
-        Err(error) if error.is_not_found() => Vec::new(),
-        listed => listed?,
-    };
-
-    let numbered = listed.into_iter().filter_map(|object| {
-        let number: u64 = object.path.strip_prefix(FINDINGS_DIR)?.parse().ok()?;
-        Some((number, object.path))
-    });
-    Ok(numbered.collect())
+/// The marker comes first, because it replaces the guards of snapshots.
+async fn finish_migration(storage: &dyn Storage) -> Result<(), ArchiveError> {
+    loss::write_marker(storage).await?;
+    if let Err(error) = upgrade::delete_superseded(storage).await {
+        tracing::info!(%error, "an object that the catalog has superseded remains in the archive");
+    }
+    Ok(())
 }
 
 async fn read_newest(
@@ -167,34 +144,26 @@ pub async fn update(
 ) -> Result<Catalog, ArchiveError> {
     let generations = Generations::of(storage, CATALOG);
     let _writer = generations.lock(clock).await?;
-    let mut has_written_additions = false;
     for attempt in 0..CONTENDED_ATTEMPTS {
         let stored = read(storage, clock).await?;
         let mut next = stored.catalog.clone();
         change(&mut next);
         next.generation = stored.catalog.generation;
-
-        // Before the commit, which a released version may replace at once. A lost race may have left outdated ones.
-        // Before the first generation, they would look like the remains of a lost catalog.
-        let is_first = stored.catalog.generation == 0;
-        let additions = next.additions();
-        let have_changed = has_written_additions || additions != stored.catalog.additions();
-        if next.copy.is_none() && !is_first && have_changed {
-            storage.put(ADDITIONS, additions.encode().into()).await?;
-            has_written_additions = true;
-        }
-
         if next == stored.catalog && stored.bad_copy.is_none() {
             return Ok(next);
         }
+        if next.is_outdated() {
+            upgrade::delete_released_pins(storage, &stored.catalog, &next).await?;
+        }
+
         next.generation += 1;
         let current = next.copy.is_none().then_some(CURRENT);
         if generations
             .commit(next.generation, next.encode(), current)
             .await?
         {
-            if is_first {
-                guard_against_loss(storage, &next).await?;
+            if !is_current(&stored.catalog) && is_current(&next) {
+                Box::pin(finish_migration(storage)).await?;
             }
             return Ok(next);
         }

@@ -16,6 +16,7 @@
 //! | [`fetch`] | bytes of a request, proved slice by slice |
 //! | [`stored`] | whole objects, checked against their digests without a key |
 //! | [`table_file`] | reads blocks of a RocksDB table, without RocksDB |
+//! | `upgrade` | reads what earlier formats stored, and deletes it after the migration |
 //! | [`catalog`] | the record of everything besides the log that decides what can be restored |
 //! | [`encryption`] | the key ring, and the keys for what is read and written |
 //! | [`migrations`] | what other tools did to an archive, and what they brought into the cluster past its log |
@@ -95,6 +96,7 @@ pub mod strays;
 pub mod table_file;
 #[doc(hidden)]
 pub mod truncation;
+mod upgrade;
 pub mod verdict;
 pub mod verify;
 

@@ -60,8 +60,8 @@ pub struct Member {
     /// Why changes cannot wait on its disk for temporary files; absent if they can.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub temp_disk_problem: Option<String>,
-    /// Whether it logs keys that begin with `r`. Older versions do not.
-    pub logs_r_keys: bool,
+    /// The newest format of an archive that it can write; 0 if it does not say.
+    pub archive_format: u32,
     /// Whether this is a store that embeds the library, or the coordinator of such stores. Such a store has no admin pages.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub embedded: bool,
@@ -92,7 +92,7 @@ impl Member {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             started_at: time::show_utc(time::local_now()).utc,
             process: ProcessName::own(),
-            logs_r_keys: true,
+            archive_format: pitr_format::catalog::FORMAT,
             ..Member::default()
         }
     }
@@ -138,13 +138,6 @@ impl StoreStatus {
     /// Returns whether the store itself runs this library.
     pub fn is_embedded(&self) -> bool {
         self.sidecar.as_ref().is_some_and(|member| member.embedded)
-    }
-
-    /// Whether its sidecar loses changes to keys that begin with `r`.
-    pub fn omits_r_keys(&self) -> bool {
-        self.sidecar
-            .as_ref()
-            .is_some_and(|sidecar| !sidecar.logs_r_keys)
     }
 
     /// Where a task stands here.

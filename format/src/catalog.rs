@@ -1,15 +1,14 @@
 //! The catalog of an archive: one record of everything besides the log that decides what can be restored.
 //!
-//! The objects that it describes (`tikv-pitr/start.json`, holds, notes of restores, the truncate safepoint, the lists of snapshots) are
-//! still written, for stock tools and older versions. By themselves, each of them means "nothing to worry about" when it is lost.
+//! Some objects that it describes (`tikv-pitr/start.json`, the truncate safepoint, the lists of snapshots) are written too, because BR or
+//! the recovery of a lost catalog needs them. By themselves, each of them means "nothing to worry about" when it is lost.
 //!
 //! ```text
-//! tikv-pitr catalog 1\n  {"generation":3,"start":{…},"truncated_to":0,"snapshots":[…],"holds":[…],"gaps":[…],"damage":[…]}  SHA-256
+//! tikv-pitr catalog 2\n  {"generation":3,"start":{…},"truncated_to":0,"snapshots":[…],"holds":[…],"gaps":[…],"damage":[…]}  SHA-256
 //! ```
 //!
 //! A writer preserves the members that it does not know. A member that readers must understand is named in the list `requires`, and
-//! a reader refuses a catalog with a name that it does not know. Released versions do neither: they refuse a `2` in the first line, which
-//! therefore goes with that list, and what they drop is recovered from [`ADDITIONS`].
+//! a reader refuses a catalog with a name that it does not know.
 
 mod findings;
 mod heads;
@@ -42,15 +41,30 @@ pub const GENERATIONS_DIR: &str = "tikv-pitr/catalog/generations/";
 pub const CURRENT: &str = "tikv-pitr/catalog/current";
 /// Folder of both.
 pub const CATALOG_DIR: &str = "tikv-pitr/catalog/";
-/// A catalog with only the [additions](Catalog::additions) of the newest one. It also shows that a catalog has existed.
-pub const ADDITIONS: &str = "tikv-pitr/catalog-additions";
+/// Shows that a catalog has existed. It lies among the pins of format 1, so that programs which know no catalog delete nothing.
+pub const MARKER: &str = "tikv-pitr/holds/format=2.json";
+/// The format of the archives that this version writes.
+pub const FORMAT: u32 = 2;
 /// Damaged objects that are recorded at most.
 pub const MAX_DAMAGED_OBJECTS: usize = 1_000;
 /// Unlogged changes that are recorded at most.
 const MAX_UNLOGGED_CHANGES: usize = 256;
 
 const TWIN_SUFFIX: &str = ".twin";
-const HEADER: &[u8] = b"tikv-pitr catalog 1\n";
+const HEADER: &[u8] = b"tikv-pitr catalog 2\n";
+const FIRST_HEADER: &[u8] = b"tikv-pitr catalog 1\n";
+
+/// The form in which a catalog is stored.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Form {
+    /// That of [`FORMAT`].
+    #[default]
+    Current,
+    /// That of format 1.
+    First,
+    /// The same, by a writer that dropped the findings.
+    FirstWithoutFindings,
+}
 
 /// Why a catalog cannot be read.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -106,7 +120,6 @@ pub struct Catalog {
     /// By the digest of the snapshot's list, so that none applies to a later snapshot in the same folder.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     heads: BTreeMap<String, RecordedHead>,
-    /// Always written, so that its absence shows a released writer.
     #[serde(default)]
     findings: Vec<Finding>,
     /// See [`AuditState`].
@@ -125,8 +138,9 @@ pub struct Catalog {
     /// By the digest of the part.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     seal_sums: BTreeMap<String, seal_sums::SealSum>,
+    /// See [`Form`].
     #[serde(skip)]
-    lacks_additions: bool,
+    pub form: Form,
     #[serde(skip)]
     unknown: Unknown,
 }
@@ -165,6 +179,8 @@ pub enum UnloggedKind {
     Ingest,
     /// TiDB changed its schema, which may build an index or rewrite rows past the log.
     SchemaChange,
+    /// The log differs from the cluster. The catalog stores this as a [`Finding`], with its keys.
+    Difference,
 }
 
 /// What another cluster had written. It is recognized if it comes back from a copy of the archive, or if a listing had missed it.
@@ -241,19 +257,26 @@ pub struct DamagedObject {
 impl Catalog {
     /// The stored form.
     pub fn encode(&self) -> Bytes {
+        let header = if self.is_outdated() {
+            FIRST_HEADER
+        } else {
+            HEADER
+        };
         if self.unknown.is_empty() {
-            return sealed::seal(HEADER, &serde_json::to_vec(self).unwrap_or_default());
+            return sealed::seal(header, &serde_json::to_vec(self).unwrap_or_default());
         }
 
         let mut document = self.to_json();
         self.unknown.restore(&mut document);
-        sealed::seal(HEADER, document.to_string().as_bytes())
+        sealed::seal(header, document.to_string().as_bytes())
     }
 
     /// Reads the stored form.
     pub fn decode(bytes: &[u8]) -> Result<Self, CatalogError> {
         let damaged = |error: &dyn std::fmt::Display| CatalogError::Damaged(error.to_string());
-        let text = sealed::open(HEADER, bytes).map_err(|error| match error {
+        let is_first = bytes.starts_with(FIRST_HEADER);
+        let header = if is_first { FIRST_HEADER } else { HEADER };
+        let text = sealed::open(header, bytes).map_err(|error| match error {
             sealed::SealError::Damaged => damaged(&error),
             sealed::SealError::Unknown => CatalogError::Newer,
         })?;
@@ -266,8 +289,23 @@ impl Catalog {
 
         let mut catalog = Catalog::deserialize(&document).map_err(|error| damaged(&error))?;
         catalog.unknown = Unknown::between(&document, &catalog.to_json());
-        catalog.lacks_additions = document.get("findings").is_none();
+        catalog.form = match document.get("findings") {
+            _ if !is_first => Form::Current,
+            Some(_) => Form::First,
+            None => Form::FirstWithoutFindings,
+        };
         Ok(catalog)
+    }
+
+    /// Returns whether the archive still has to be migrated.
+    pub fn is_outdated(&self) -> bool {
+        self.form != Form::Current
+    }
+
+    /// Switches to the current form, and drops the members that only the earlier one had.
+    pub fn make_current(&mut self) {
+        self.form = Form::Current;
+        self.unknown = Unknown::default();
     }
 
     fn to_json(&self) -> Value {
@@ -432,17 +470,22 @@ mod tests {
     const TEXT: &str = r#"{"generation":3,"start":{"cluster_id":7,"start_ts":10,"probe":{"task":"t","start_ts":10,"ranges":[{"start":"61","end":"ff"}],"empty":true}},"truncated_to":20,"snapshots":[{"at":20,"folder":"bases/20/","read_until":21,"list_digest":"ab","uses":[]}],"holds":[{"name":"audit","at":25,"made":26}],"gaps":[{"begin":30,"end":null,"ranges":[{"start":"62","end":"63"}],"restore":"r"}],"damage":[{"object":"bases/20/1.sst","what":"wrong","log_until":0}],"closed_at":40,"moved_out":{"claims":[9],"snapshots":["bases/50/"]},"seals":{"from":10,"until":40,"registration":5,"stores":[{"store":1,"counters":{"started":2,"files":3,"bytes":4,"errors":0},"is_down":false,"pending":[{"flush_ts":41,"listed":42,"bytes":9,"is_doubtful":false}]}],"parts":[{"created":30,"digest":"cd","metas":32,"min_ts":11,"max_ts":29,"listed":30}],"recent":[],"uncounted":[{"from":10,"to":12,"reason":"why"}],"losses":[{"store":1,"files":1,"bytes":7,"from":31,"to":33}]},"unlogged":[{"kind":"range_delete","from":34,"to":35}]}"#;
 
     #[test]
-    fn the_released_form_is_read_and_only_extended() {
+    fn the_first_form_is_read_and_keeps_its_header_until_it_is_made_current() {
         let stored = sealed::seal(b"tikv-pitr catalog 1\n", TEXT.as_bytes());
-        let catalog = Catalog::decode(&stored).unwrap();
+        let mut catalog = Catalog::decode(&stored).unwrap();
         assert_eq!(catalog.holds[0].at, Ts::new(25));
         assert_eq!(catalog.gaps[0].ranges, [("b".into(), "c".into())]);
         assert_eq!(catalog.closed_at(), Some(Ts::new(40)));
         assert!(catalog.is_foreign("bases/50/"));
-        assert!(catalog.lacks_additions());
+        assert_eq!(catalog.form, Form::FirstWithoutFindings);
 
         let added = r#","findings":[],"audit":{"examined":0,"confirmed":0}}"#;
         let extended = [&TEXT[..TEXT.len() - 1], added].concat();
+        assert_eq!(
+            catalog.encode(),
+            sealed::seal(FIRST_HEADER, extended.as_bytes())
+        );
+        catalog.make_current();
         assert_eq!(catalog.encode(), sealed::seal(HEADER, extended.as_bytes()));
     }
 
@@ -475,7 +518,7 @@ mod tests {
                 assert!(matches!(read, Err(CatalogError::Damaged(_))), "{at}");
             }
         }
-        let newer = sealed::seal(b"tikv-pitr catalog 2\n", TEXT.as_bytes());
+        let newer = sealed::seal(b"tikv-pitr catalog 3\n", TEXT.as_bytes());
         assert_eq!(Catalog::decode(&newer), Err(CatalogError::Newer));
     }
 }

@@ -7,10 +7,10 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::catalog::{TsNumber, UnloggedChange};
+use crate::catalog::TsNumber;
 use crate::key::prefix_end;
 use crate::slice::public_prefix;
-use crate::{EncodedRange, Ts, difference};
+use crate::{EncodedRange, Ts};
 
 /// An entry of the [catalog](crate::catalog).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -88,15 +88,6 @@ impl Finding {
     /// Returns whether its interval has not ended.
     pub fn is_open(&self) -> bool {
         self.to == Ts::MAX
-    }
-
-    /// Returns the entry by which released versions know of a difference. They apply it to all keys.
-    pub fn released_entry(&self) -> Option<UnloggedChange> {
-        if self.kind != FindingKind::Difference {
-            return None;
-        }
-        difference::entry(self.from, self.to)
-            .or_else(|| difference::entry(self.from.earlier(2), self.to))
     }
 }
 

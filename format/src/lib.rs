@@ -15,8 +15,6 @@ pub mod cipher;
 pub mod claim;
 pub mod class;
 pub mod compress;
-#[doc(hidden)]
-pub mod difference;
 pub mod digest;
 #[doc(hidden)]
 pub mod file_digests;

@@ -43,8 +43,7 @@ pub fn may_be_omitted_by(link: ChainLink) -> bool {
 
 /// Returns the catalog entry for a cluster that had these keys when an older sidecar was replaced.
 ///
-/// It is an ingest without a duration, which counters never produce. Released versions cannot read a new kind, and the effect is the
-/// same: keys are missing until the next snapshot.
+/// It is an ingest without a duration, which counters never produce. The effect is the same: keys are missing until the next snapshot.
 pub fn loss(found_at: Ts) -> UnloggedChange {
     UnloggedChange {
         kind: UnloggedKind::Ingest,

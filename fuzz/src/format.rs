@@ -184,7 +184,7 @@ pub fn small_objects(data: &[u8]) {
     // With a valid checksum, which mutations would never get past.
     let text = [b"tikv-pitr catalog 1\n", data].concat();
     if let Ok(catalog) = Catalog::decode(&[&text[..], &Sha256::digest(&text)].concat()) {
-        // Only the decoded value knows that a released version wrote it, so the stored forms are compared.
+        // Encoding adds the members that were absent, so the stored forms are compared.
         let stored = catalog.encode();
         let again = Catalog::decode(&stored).map(|again| again.encode());
         assert_eq!(again, Ok(stored));

@@ -115,9 +115,6 @@ class Months:
         """Stops `serve` once the archive has everything, so that no job runs beside the following commands."""
         self.wait_archived()
         end(self.process, signal.SIGTERM)
-        for pin in self.json("keep")["held"]:
-            if pin["name"].startswith("serve-audit-"):
-                self.run("release", pin["name"])
 
     def wait_archived(self) -> int:
         now: int = self.client.now()

@@ -7,8 +7,10 @@ import pathlib
 from harness.workplace import ROOT, Workplace
 
 # Oldest first.
-RELEASES = "014bde40", "41c4b89", "b4ca147", "f2dccb1b", "4f1170cf", "dc991dcd"
+RELEASES = "014bde40", "41c4b89", "b4ca147", "f2dccb1b", "4f1170cf", "dc991dcd", "4a95e114"
 RELEASES_WITH_STATES = RELEASES[RELEASES.index("dc991dcd") :]
+RELEASES_WITH_STANDBY = RELEASES[RELEASES.index("4a95e114") :]
+STANDBY_KEYS = "/tikv-pitr/v1/standby"
 RECORDINGS = ROOT / "tests" / "golden" / "released"
 KEY_PREFIX = "key/"
 

@@ -23,7 +23,7 @@ use crate::destination::{self, open_copy};
 use crate::losses::{self, RecentObjects};
 use crate::report::{CopyReport, MAX_NAMED};
 use crate::transfer::{Options, Progress, Transfer};
-use crate::{checkpoint, findings, log, other_tools, read_back, remaining, snapshots, states};
+use crate::{checkpoint, log, other_tools, read_back, remaining, snapshots, states};
 
 /// How often a running copy compares the names of all metas instead of the recent ones, and proves the whole copy.
 const FULL_PASS_INTERVAL: Duration = Duration::from_secs(3600);
@@ -218,7 +218,6 @@ impl Copier {
             ..Expiry::default()
         };
         let deleted_before = expiry.run(timeline).await?.deleted_before;
-        Box::pin(findings::remove_expired(&self.transfer)).await?;
         *self.deleted_before.lock() = deleted_before;
         if deleted_before == known {
             return Ok(());

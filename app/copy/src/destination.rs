@@ -24,8 +24,8 @@ use pitr_foundation::time;
 use pitr_timeline::archive::refuse_lost_ranges;
 use pitr_timeline::truncation_point;
 
+use crate::forks;
 use crate::transfer::{Transfer, Write};
-use crate::{findings, forks};
 
 /// Both archives as they were at one time.
 pub(crate) struct Pair {
@@ -80,6 +80,10 @@ pub(crate) async fn prepare(
     require_copy(transfer, &copy).await?;
     let copy = close_if_discarded(transfer, &source, copy).await?;
     check_lineage(transfer, &source, &copy, depth).await?;
+    if depth == Depth::Full || copy.catalog().is_outdated() {
+        let clock = transfer.options.env.clock.as_ref();
+        Box::pin(pitr_archive::catalog::migrate(transfer.to.as_ref(), clock)).await?;
+    }
     copy_head(transfer, &source, &copy, depth).await?;
     let notes = PastLog::of(&source).await?.ingested;
     let ring = copy_key_rings(transfer, &copy).await?;
@@ -97,7 +101,6 @@ pub(crate) async fn prepare(
     })
     .await?;
     let copy = open_copy(transfer).await?;
-    findings::back_up(transfer, copy.catalog()).await?;
     copy_claim(transfer, &source).await?;
     Ok(Pair { source, copy })
 }
@@ -177,7 +180,9 @@ fn is_inherited(finding: &Finding, source: &Catalog, start: Ts) -> bool {
     let ends_it = |entry: &SnapshotEntry| {
         !entry.read_until.is_zero() && (finding.to..=start).contains(&entry.at)
     };
-    finding.kind == FindingKind::Difference && !source.snapshots.iter().any(ends_it)
+    finding.kind == FindingKind::Difference
+        && finding.to > source.truncated_to
+        && !source.snapshots.iter().any(ends_it)
 }
 
 /// The source may still end or withdraw these findings, so the copy has exactly those that are open there.

@@ -16,7 +16,6 @@
 mod checkpoint;
 mod copier;
 mod destination;
-mod findings;
 mod forks;
 mod log;
 mod losses;

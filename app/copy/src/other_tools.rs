@@ -1,4 +1,4 @@
-//! Copies the objects that BR and older versions need to see the gaps of a log, and the tables that have replaced a part of it.
+//! Copies the objects that BR needs to see the gaps of a log, and the tables that have replaced a part of it.
 //!
 //! This version reads gaps from the catalog. These objects have no digests, so only their sizes are checked.
 
@@ -9,7 +9,6 @@ use pitr_archive::Damage;
 use pitr_archive::coverage::PastLog;
 use pitr_archive::stored::StoredObject;
 use pitr_failure::{Code, Failure};
-use pitr_format::ingested::{INGESTED_DIR, is_our_migration};
 use pitr_format::ingested_ssts::{INGESTED_SSTS_DIR, is_of_br};
 use pitr_format::migration::{self, BASE};
 use pitr_format::object_name::MIGRATION_DIR;
@@ -37,7 +36,7 @@ pub(crate) async fn copy(
         .ingested
         .iter()
         .any(|note| is_of_br(note) && note.end.is_none());
-    let folders = [INGESTED_DIR, BLOCKLIST_DIR]
+    let folders = [BLOCKLIST_DIR]
         .into_iter()
         .chain((!is_br_restoring).then_some(INGESTED_SSTS_DIR));
     for folder in folders {
@@ -61,10 +60,9 @@ pub(crate) async fn copy(
             BASE => needs_base && damage.len() == found,
             migration::UNFINISHED_BASE => false,
             _ => {
-                is_our_migration(&path)
-                    || (!is_br_restoring
-                        && migration::read(&path, &bytes)
-                            .is_ok_and(|effects| !effects.ingested.is_empty()))
+                !is_br_restoring
+                    && migration::read(&path, &bytes)
+                        .is_ok_and(|effects| !effects.ingested.is_empty())
             }
         };
         if is_needed {

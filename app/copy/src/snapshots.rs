@@ -13,7 +13,7 @@ use pitr_format::object_name::SNAPSHOT_HEAD;
 use pitr_timeline::catalog::describe_snapshot;
 use pitr_timeline::snapshot_folders::{folder_of, is_referring, list_path};
 use pitr_timeline::states::{record, store};
-use pitr_timeline::{Timeline, base, references};
+use pitr_timeline::{Timeline, base};
 
 use crate::checkpoint::missed;
 use crate::destination::{self, Pair, update_catalog};
@@ -192,9 +192,6 @@ async fn copy_one(
         ..SnapshotEntry::default()
     };
     let announce = async {
-        if is_referring(folder) {
-            transfer.optional(&references::path_of_guard(at)).await?;
-        }
         update_catalog(transfer, |catalog| {
             if catalog.snapshot(folder).is_none() {
                 record(catalog, &announced);

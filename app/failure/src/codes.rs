@@ -371,12 +371,6 @@ codes! {
         effect: "Nothing is written, and the task list is reloaded.",
         action: "No action is needed: the sidecar recovers automatically."
     }
-    KeysNotCaptured = 1315 => Conflict {
-        title: "The ranges contain keys that an older sidecar cannot capture",
-        cause: "Some keys start with `r`, and a running sidecar has a version that does not log such keys.",
-        effect: "Nothing was changed. Changes to those keys would be missing from the log.",
-        action: "Upgrade all sidecars. Or start the log with `log start`, and either exclude the keys with `--range` or `--prefix`, or accept with `--allow-r` that they are not logged until the upgrade."
-    }
     FlushesTooRare = 1316 => Conflict {
         title: "The flush interval is too long for the GC interval",
         cause: "The keys appear to belong to a JuiceFS volume, and JuiceFS clients can ignore GC safepoints on this PD version. `log-backup.max-flush-interval` is more than a quarter of the history that GC retains.",
@@ -412,6 +406,12 @@ codes! {
         cause: "A store has a `security.encryption.data-encryption-method`, and no key or server-side encryption was specified for a new archive or snapshot.",
         effect: "Nothing was changed.",
         action: "Specify `--master-key URL`, or request server-side encryption in the storage URL. If the storage encrypts by itself, or plaintext is acceptable, add `--log.crypter.method plaintext`, or `--crypter.method plaintext` to `backup txn`."
+    }
+    UpgradeUnfinished = 1331 => Conflict {
+        title: "An older version is still running",
+        cause: "A `serve` of an older version cannot read a new archive, and would misread the doubts of long-term states in an existing one.",
+        effect: "The new log was not started, or the long-term states were not changed. A running log continues.",
+        action: "Upgrade every `serve` of the cluster, and run the command again. The coordinator migrates the archive within a minute. If the task was just stopped, wait ten minutes."
     }
     NoBackupMeta = 1401 => NotFound {
         title: "The archive has no `backupmeta`",

@@ -8,7 +8,6 @@ use pitr_format::catalog::upkeep::Reading;
 use pitr_format::finding::FindingKind;
 use pitr_foundation::time;
 use pitr_operations::verification::audit::{self, Outcome};
-use pitr_operations::verification::audit_pin;
 use pitr_storage::SharedStorage;
 use pitr_timeline::last_runs::{self, Kind, LastRun};
 
@@ -74,12 +73,6 @@ impl<H: Host> Job<H> for Audit {
         let catalog = read_catalog(host).await?;
         let now = host.now().await?;
 
-        if audit_pin::exists(&catalog) {
-            let archive = storage.clone();
-            let releasing = move |workspace| release_abandoned_pins(archive, workspace);
-            host.execute(Load::Metadata, releasing).await?;
-        }
-
         let settled = now.earlier(self.settling_time.as_millis() as u64);
         if audit::newest_pending(&catalog, settled).is_some() {
             // Without the summary of the new snapshot, the audit would read that too.
@@ -102,16 +95,6 @@ impl<H: Host> Job<H> for Audit {
         }
         Ok(())
     }
-}
-
-/// Only one process runs the audit, so a pin that exists before a run was left by an interrupted one.
-async fn release_abandoned_pins(
-    storage: SharedStorage,
-    workspace: Workspace,
-) -> Result<(), Failure> {
-    let timeline = workspace.timeline(storage).await?;
-    audit_pin::release_older(timeline.archive(), Duration::ZERO).await;
-    Ok(())
 }
 
 async fn audit_snapshots(host: &impl Host, settled: Ts) -> Result<(), Failure> {

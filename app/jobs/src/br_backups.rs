@@ -60,7 +60,6 @@ impl<H: Host> Job<H> for BrBackups {
             retention: self.retention,
             now: host.now().await?,
             checkpoint: host.checkpoint().await?,
-            has_older_sidecars: host.has_older_sidecars().await?,
             is_first: !self.has_listed,
         };
         host.execute(Load::Metadata, async move |workspace| {

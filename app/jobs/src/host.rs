@@ -42,11 +42,6 @@ pub trait SourceCluster: Sync {
     /// The global checkpoint of the task.
     async fn checkpoint(&self) -> Result<Option<Ts>, Failure>;
 
-    /// Whether a sidecar runs that does not poll what the change stream omits.
-    async fn has_older_sidecars(&self) -> Result<bool, Failure> {
-        Ok(false)
-    }
-
     /// The end of the last import, unless a snapshot follows it or an import is still running.
     async fn last_uncovered_import(&self, archive: &SharedStorage) -> Result<Option<Ts>, Failure>;
 

@@ -43,7 +43,7 @@ pub use parts::{Answer, Part};
 pub use read_back::ReadBack;
 pub use retention::RetentionJob;
 pub use rotation::Rotation;
-pub use routine::{ByNeed, Routine};
+pub use routine::Routine;
 pub use snapshots::Snapshots;
 pub use state_verifications::StateVerifications;
 pub use summaries::Summaries;

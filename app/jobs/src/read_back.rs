@@ -60,7 +60,7 @@ impl<H: Host> Job<H> for ReadBack {
         let Some(start) = catalog
             .start
             .as_ref()
-            .filter(|_| self.routine.cadence(&catalog).reads_back)
+            .filter(|_| self.routine.cadence().reads_back)
         else {
             return Ok(());
         };

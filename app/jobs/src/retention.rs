@@ -128,7 +128,7 @@ impl<H: Host> Job<H> for RetentionJob {
         require_deletions(&storage).await?;
 
         let (catalog, now) = (read_catalog(host).await?, host.now().await?);
-        let is_by_need = self.routine.is_by_need(&catalog);
+        let is_by_need = self.routine.by_need;
         let audited = is_by_need.then(|| audited_snapshots(&catalog, now));
         let known_checkpoint = host.checkpoint().await?;
         let is_log_running = known_checkpoint.is_some_and(|at| time::lag(now, at) < MAX_INTERVAL);

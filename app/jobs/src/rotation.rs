@@ -40,10 +40,10 @@ impl<H: Host> Job<H> for Rotation {
     }
 
     async fn run(&mut self, host: &H) -> Result<(), Failure> {
-        let catalog = read_catalog(host).await?;
-        if !self.routine.cadence(&catalog).rotates {
+        if !self.routine.cadence().rotates {
             return Ok(());
         }
+        let catalog = read_catalog(host).await?;
         let Some(end) = pitr_timeline::archive::info(host.open_archive()?.as_ref())
             .await?
             .log_max

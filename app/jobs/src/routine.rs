@@ -1,29 +1,16 @@
-//! Derives the intervals of all jobs that read data from the settings and the archive.
+//! Derives the intervals of all jobs that read data from the settings.
 
 use std::time::Duration;
 
-use pitr_format::catalog::Catalog;
 use pitr_format::catalog::upkeep::Cadence;
 
 const WEEK: Duration = Duration::from_secs(7 * 24 * 3600);
 
-/// Whether snapshots follow the need.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum ByNeed {
-    /// The user has set a schedule, or the task gets no snapshots by default.
-    #[default]
-    Never,
-    /// Unless an older version or another tool began the archive, so that an upgrade changes no schedule.
-    InNewArchives,
-    /// The user has asked for it.
-    Always,
-}
-
 /// The settings that concern several jobs of a task. The default adds no work to any job.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Routine {
-    /// See [`ByNeed`].
-    pub by_need: ByNeed,
+    /// Whether snapshots follow the need, instead of a schedule.
+    pub by_need: bool,
     /// The time between two snapshots, or its minimum if they follow the need.
     pub snapshot_interval: Duration,
     /// The retention period.
@@ -37,9 +24,9 @@ pub struct Routine {
 }
 
 impl Routine {
-    /// Returns the intervals for an archive.
-    pub fn cadence(&self, catalog: &Catalog) -> Cadence {
-        let by_need = self.is_by_need(catalog);
+    /// Returns the intervals.
+    pub fn cadence(&self) -> Cadence {
+        let by_need = self.by_need;
         let checks = !self.verify_interval.is_zero();
         Cadence {
             snapshot_seconds: self.snapshot_interval.as_secs(),
@@ -54,14 +41,6 @@ impl Routine {
             rotates: by_need && checks,
             reads_back: checks,
             ..Cadence::default()
-        }
-    }
-
-    pub(crate) fn is_by_need(&self, catalog: &Catalog) -> bool {
-        match self.by_need {
-            ByNeed::Never => false,
-            ByNeed::InNewArchives => catalog.upkeep.snapshots_by_need,
-            ByNeed::Always => true,
         }
     }
 }

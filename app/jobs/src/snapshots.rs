@@ -139,7 +139,7 @@ impl Snapshots {
     /// Returns the interval that applies now. It cannot fail, so that it never prevents the snapshot after a loss.
     async fn current_interval(&mut self, host: &impl Host, catalog: &Catalog, now: Ts) -> Duration {
         let min = self.times.interval;
-        let Some(cadence) = self.routine.map(|routine| routine.cadence(catalog)) else {
+        let Some(cadence) = self.routine.map(|routine| routine.cadence()) else {
             return min;
         };
         self.record_cadence(host, catalog, cadence).await;
@@ -200,9 +200,7 @@ impl Snapshots {
             }
             read => read?,
         };
-        let is_by_need = self
-            .routine
-            .is_some_and(|routine| routine.is_by_need(&catalog));
+        let is_by_need = self.routine.is_some_and(|routine| routine.by_need);
         let review = index_builds::review(host, &catalog, is_by_need).await?;
         if review == Review::Waiting {
             return Ok(None);

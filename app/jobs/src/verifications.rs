@@ -12,7 +12,6 @@ use pitr_storage::SharedStorage;
 use pitr_timeline::last_runs::{self, Kind, LastRun};
 use pitr_timeline::{LogSource, Timeline, When};
 
-use crate::host::read_catalog;
 use crate::{CHECK_INTERVAL, Host, Job, Load, Routine, Workspace};
 
 /// Runs test restores.
@@ -50,7 +49,7 @@ impl<H: Host> Job<H> for Verifications {
     }
 
     async fn run(&mut self, host: &H) -> Result<(), Failure> {
-        if self.routine.is_verify_default && self.routine.is_by_need(&read_catalog(host).await?) {
+        if self.routine.is_verify_default && self.routine.by_need {
             return Ok(());
         }
         let storage = host.open_archive()?;

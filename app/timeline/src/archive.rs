@@ -164,22 +164,17 @@ pub async fn create(
     let bytes = backup_meta::encode(&meta);
     let written = storage.put_new(object_name::BACKUP_META, bytes.into());
     written.await.map_err(claimed)?;
-    record_probe(storage, probe, true).await
+    record_probe(storage, probe).await
 }
 
 /// Corrects what a start found in its ranges.
 pub async fn replace_probe(storage: &SharedStorage, probe: &StartProbe) -> Result<(), Failure> {
-    record_probe(storage, probe, false).await?;
+    record_probe(storage, probe).await?;
     keep_probe(storage, probe).await
 }
 
-async fn record_probe(
-    storage: &SharedStorage,
-    probe: &StartProbe,
-    is_new: bool,
-) -> Result<(), Failure> {
+async fn record_probe(storage: &SharedStorage, probe: &StartProbe) -> Result<(), Failure> {
     let set_probe = |catalog: &mut Catalog| {
-        catalog.upkeep.snapshots_by_need |= is_new;
         if let Some(start) = &mut catalog.start {
             start.probe = Some(probe.clone());
         }

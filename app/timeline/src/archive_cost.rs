@@ -13,7 +13,6 @@ use pitr_archive::Archive;
 use pitr_archive::open::ArchiveInfo;
 use pitr_failure::Failure;
 use pitr_format::Ts;
-use pitr_format::catalog::upkeep::Cadence;
 use pitr_format::object_name::{CHECKPOINT_DIR, META_SUFFIX, MetaName, ROOT_DIR, SNAPSHOTS_DIR};
 use pitr_foundation::listing::Listing;
 use pitr_foundation::{json, time};
@@ -258,12 +257,10 @@ impl ArchiveCost {
                     / measured.measured_seconds.max(1),
                 stored_bytes: measured.stored_bytes.log + measured.stored_bytes.snapshots,
             };
-            // BR or an older version began such an archive, so its flushes are not requested.
-            let assumed = Cadence {
-                flush_seconds: 0,
-                ..DEFAULT_CADENCE
-            };
-            daily = Some(DailyWork::predict(&cadence.unwrap_or(assumed), &amounts));
+            daily = Some(DailyWork::predict(
+                &cadence.unwrap_or(DEFAULT_CADENCE),
+                &amounts,
+            ));
         }
         Ok(ArchiveCost {
             daily,

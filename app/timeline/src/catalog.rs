@@ -1,20 +1,21 @@
 //! Keeps the [catalog](pitr_format::catalog) of an archive in step with the objects beside it.
 //!
-//! Older versions and stock tools know only those objects. What they add is adopted; what they remove is believed only where that cannot
+//! Stock tools know only those objects. What they add is adopted; what they remove is believed only where that cannot
 //! be mistaken for a loss. An archive without a catalog gets one with the first change, and is readable without.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
-use pitr_archive::catalog::{LOST_CATALOG_PIN, guard_against_loss};
+use pitr_archive::catalog::LOST_CATALOG_PIN;
 use pitr_archive::encryption::stored_key_rings;
 use pitr_archive::truncation::delete;
-use pitr_archive::{Archive, Env, coverage};
+use pitr_archive::{Archive, Env};
 use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
 use pitr_format::catalog::{Catalog, LogStart, RecordedHead, SnapshotEntry, digest};
 use pitr_format::cipher::DataKey;
+use pitr_format::finding::{Finding, FindingKind};
 use pitr_format::object_name::{SNAPSHOT_HEAD, snapshot_file};
 use pitr_format::snapshot_meta::SnapshotMeta;
 use pitr_format::start_probe::StartProbe;
@@ -25,9 +26,9 @@ use tokio::time::timeout;
 use super::archive::refuse_lost_ranges;
 use super::snapshot_folders::{self, folder_of, list_path};
 use super::snapshot_head::Head;
-use super::{base, holds, truncation_point};
+use super::{base, truncation_point, upgrade};
 
-/// The newest unlogged changes before the start of the log remain. A flush of their time may outlast the truncation, and a copy that lags
+/// The newest unlogged changes and differences before the start of the log remain. A flush of their time may outlast the truncation, and a copy that lags
 /// must not take it without them.
 const EXPIRED_CHANGES: usize = 64;
 /// How long a reader waits to record what it has found.
@@ -40,6 +41,15 @@ pub async fn open(storage: &SharedStorage) -> Result<Archive, Failure> {
 
 /// Changes the catalog, and returns the result. `change` may be called several times, also on its own result.
 pub async fn record(archive: &Archive, change: impl Fn(&mut Catalog)) -> Result<Catalog, Failure> {
+    Box::pin(upgrade::unless_in_use(archive)).await?;
+    record_in_any_format(archive, change).await
+}
+
+/// [`record`] for a caller that does not have to write, and so must not lock older programs out.
+async fn record_in_any_format(
+    archive: &Archive,
+    change: impl Fn(&mut Catalog),
+) -> Result<Catalog, Failure> {
     let info = &archive.info;
     let start = info.backup_meta.as_ref().map(|meta| LogStart {
         cluster_id: meta.cluster_id,
@@ -63,12 +73,8 @@ pub async fn record(archive: &Archive, change: impl Fn(&mut Catalog)) -> Result<
         }
         if catalog.start.is_none() {
             catalog.truncated_to = catalog.truncated_to.max(truncated_to);
-            // Findings outlast a lost catalog, but the entries by which released versions know of them do not.
             let started = start.as_ref().map_or(Ts::ZERO, |start| start.start_ts);
             catalog.retain_findings(|finding| finding.to > started.max(truncated_to));
-            for finding in catalog.findings().to_vec() {
-                catalog.put_finding(&finding);
-            }
             if let Some(pin) = catalog
                 .holds
                 .iter_mut()
@@ -92,7 +98,7 @@ pub async fn record(archive: &Archive, change: impl Fn(&mut Catalog)) -> Result<
 
 /// [`record`] for a reader, which needs no right to write. Returns whether the change was recorded.
 pub(super) async fn record_if_writable(archive: &Archive, change: impl Fn(&mut Catalog)) -> bool {
-    let recorded = timeout(READER_TIMEOUT, record(archive, change)).await;
+    let recorded = timeout(READER_TIMEOUT, record_in_any_format(archive, change)).await;
     let is_recorded = matches!(recorded, Ok(Ok(_)));
     if !is_recorded {
         tracing::info!(
@@ -103,7 +109,7 @@ pub(super) async fn record_if_writable(archive: &Archive, change: impl Fn(&mut C
     is_recorded
 }
 
-/// Adopts what other versions and tools have added to the archive. This is also the migration of an archive without a catalog.
+/// Adopts what other tools have added to the archive, and creates the catalog if there is none.
 pub async fn reconcile(archive: &Archive) -> Result<Catalog, Failure> {
     if archive.info.backup_meta.is_none() {
         return Ok(archive.catalog().clone());
@@ -120,8 +126,6 @@ pub async fn reconcile_with(
     if archive.info.backup_meta.is_none() {
         return Ok(known.clone());
     }
-    let held = holds::stored(storage).await?;
-    let notes = coverage::ingested(storage.as_ref(), archive.env().clock.as_ref()).await?;
     let (rings, _) = stored_key_rings(storage.as_ref(), archive.env().clock.as_ref()).await?;
     let mut snapshots = Vec::new();
     for (at, folder) in finished {
@@ -134,13 +138,7 @@ pub async fn reconcile_with(
     }
     let safepoint = archive.info.truncate_safepoint;
     let is_truncated = truncation_point::is_confirmed(archive, finished).await?;
-    record(archive, |catalog| {
-        for hold in held.iter().filter_map(|(_, hold)| hold.as_ref().ok()) {
-            if catalog.holds.iter().all(|known| known.name != hold.name) {
-                catalog.holds.push(hold.clone());
-            }
-        }
-        notes.iter().for_each(|note| catalog.put_gap(note));
+    record_in_any_format(archive, |catalog| {
         rings.iter().for_each(|ring| catalog.put_key_ring(ring));
         if let Some(end) = archive.closed_at() {
             catalog.close(end);
@@ -161,7 +159,6 @@ pub async fn maintain(
 ) -> Result<(), Failure> {
     let archive = open(storage).await?;
     let reconciled = reconcile(&archive).await?;
-    guard_against_loss(storage.as_ref(), &reconciled).await?;
     adopt_heads(&archive, &reconciled).await?;
     match refuse_lost_ranges(&archive).await {
         Err(lost) if lost.code == Code::ArchiveDamaged => {
@@ -171,7 +168,7 @@ pub async fn maintain(
     }
 }
 
-/// Records the heads of the snapshots that older versions or other commands have added.
+/// Records the heads of the snapshots that other commands have added.
 async fn adopt_heads(archive: &Archive, known: &Catalog) -> Result<(), Failure> {
     let mut found = Vec::new();
     for entry in &known.snapshots {
@@ -226,8 +223,8 @@ async fn adopt_ranges(archive: &Archive, task: &str, ranges: &[RawRange]) -> Res
     record(archive, adopt).await.map(drop)
 }
 
-/// Moves the start of the log up to `until`, and drops the entries that concern only earlier times. Gaps stay as long as their
-/// notes do, which could otherwise be damaged with nothing to stand in for them.
+/// Moves the start of the log up to `until`, and drops the entries that concern only earlier times. Gaps stay, because
+/// long-term states may have inherited them.
 pub fn truncate(catalog: &mut Catalog, until: Ts) {
     let until = until.max(catalog.truncated_to);
     catalog.truncated_to = until;
@@ -249,7 +246,12 @@ pub fn truncate(catalog: &mut Catalog, until: Ts) {
     catalog
         .unlogged
         .retain(|change| change.to > until || excess.next().is_none());
-    catalog.retain_findings(|finding| finding.to > until);
+    let is_difference = |finding: &Finding| finding.kind == FindingKind::Difference;
+    let differences = catalog.findings().iter().filter(|it| is_difference(it));
+    let mut excess = EXPIRED_CHANGES..differences.filter(|it| it.to <= until).count();
+    catalog.retain_findings(|finding| {
+        finding.to > until || (is_difference(finding) && excess.next().is_none())
+    });
     catalog.seals.truncate(until);
     if let Some(copy) = &mut catalog.copy {
         copy.missed.retain(|(_, to)| *to > until.get());

@@ -5,7 +5,7 @@ use pitr_archive::{Archive, strays};
 use pitr_failure::{Advice, Code, Failure, NextCommand, advice, command};
 use pitr_format::catalog::{UnloggedChange, UnloggedKind};
 use pitr_format::object_name::REPLICATION_STATE;
-use pitr_format::{EncodedRange, Ts, difference, r_keys};
+use pitr_format::{EncodedRange, Ts, r_keys};
 use pitr_foundation::{ranges, time};
 
 /// The outcome of a command that has read a period only from `start`, because a gap precedes that.
@@ -24,7 +24,7 @@ pub fn describe(gap: &Gap) -> String {
     let local = |ts| time::show(ts).local;
     match &gap.cause {
         Cause::Diverged(change)
-            if difference::is_entry(change) && gap.keys != EncodedRange::ALL =>
+            if change.kind == UnloggedKind::Difference && gap.keys != EncodedRange::ALL =>
         {
             let keys = gap.keys.user_keys().unwrap_or_default();
             format!(
@@ -95,9 +95,7 @@ pub fn describe_unlogged(change: &UnloggedChange) -> String {
         );
     }
     let what = match change.kind {
-        _ if difference::is_entry(change) => {
-            "the archive was found to differ from the cluster, by a change"
-        }
+        UnloggedKind::Difference => "the archive was found to differ from the cluster, by a change",
         UnloggedKind::RangeDelete => "a range of keys was deleted, bypassing the log,",
         UnloggedKind::Ingest => "files were ingested, bypassing the log,",
         UnloggedKind::SchemaChange => "the schema of TiDB changed",
@@ -110,7 +108,7 @@ pub fn describe_unlogged(change: &UnloggedChange) -> String {
 pub(super) fn effect_of(change: &UnloggedChange) -> &'static str {
     match change.kind {
         _ if r_keys::is_loss(change) => "Their changes are missing",
-        _ if difference::is_entry(change) => "Some keys are wrong",
+        UnloggedKind::Difference => "Some keys are wrong",
         UnloggedKind::RangeDelete => "The deleted keys reappear",
         UnloggedKind::Ingest => {
             "The ingested keys are missing, such as imported rows or a new index of TiDB"

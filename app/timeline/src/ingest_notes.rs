@@ -6,14 +6,12 @@
 
 use std::collections::BTreeSet;
 
-use pitr_archive::Env;
-use pitr_archive::coverage;
 use pitr_cluster::tasks::import_events::Import;
 use pitr_cluster::tasks::{Task, imports};
+use pitr_env::SystemClock;
 use pitr_failure::Failure;
-use pitr_format::ingested::{INGESTED_DIR, Ingested, migration};
+use pitr_format::ingested::Ingested;
 use pitr_format::ingested_ssts::is_of_br;
-use pitr_format::object_name::MIGRATION_DIR;
 use pitr_format::{EncodedRange, Ts};
 use pitr_foundation::cluster::Cluster;
 use pitr_foundation::ranges::RawRange;
@@ -50,7 +48,7 @@ pub async fn inform_logs(
     let mut noted = Vec::new();
     for task in tasks.iter().filter(|task| task.logs_any_of(&encoded)) {
         let archive = storage::open_task(&task.info, clouds)?;
-        add_note(&archive, &note).await.map_err(|failure| {
+        store(&archive, &note).await.map_err(|failure| {
             let what = format!(
                 "cannot record the restore in the archive of the log {:?}: {}",
                 task.name, failure.what
@@ -77,22 +75,11 @@ pub async fn end_notes_of(logs: &[NotedLog], keys: &RawRange, end: Ts) -> Result
     Ok(())
 }
 
-/// The migration first: versions that do not know the note refuse the archive because of it.
-async fn add_note(archive: &SharedStorage, note: &Ingested) -> Result<(), Failure> {
-    let listed = archive.list(MIGRATION_DIR).await?;
-    let existing = listed.iter().map(|object| object.path.as_str());
-    let (path, content) = migration(existing, note.begin);
-    archive.put_new(&path, content.into()).await?;
-    store(archive, note).await
-}
-
-/// Adds a note, or its end: to the catalog, and as an object for older versions.
+/// Adds a note, or its end.
 pub async fn store(archive: &SharedStorage, note: &Ingested) -> Result<(), Failure> {
-    catalog::record(&catalog::open(archive).await?, |catalog| {
-        catalog.put_gap(note)
-    })
-    .await?;
-    Ok(archive.put(&note.path(), note.encode().into()).await?)
+    let opened = catalog::open(archive).await?;
+    let recorded = catalog::record(&opened, |catalog| catalog.put_gap(note)).await;
+    recorded.map(drop)
 }
 
 /// Adds the note of a restore that may have been noted before. Its begin is moved back where another note has it.
@@ -104,14 +91,15 @@ pub async fn note_once(archive: &SharedStorage, mut note: Ingested) -> Result<()
     while existing.iter().any(|other| other.begin == note.begin) {
         note.begin = note.begin.prev();
     }
-    add_note(archive, &note).await
+    store(archive, &note).await
 }
 
 /// The notes of an archive, without those of restores by BR ([`crate::past_log`]).
 pub async fn notes(archive: &SharedStorage) -> Result<Vec<Ingested>, Failure> {
-    let env = Env::default();
-    let mut notes = coverage::ingested(archive.as_ref(), env.clock.as_ref()).await?;
+    let stored = pitr_archive::catalog::read(archive.as_ref(), &SystemClock::new()).await?;
+    let mut notes = stored.catalog.gaps;
     notes.retain(|note| !is_of_br(note));
+    notes.sort_by_key(|note| note.begin);
     Ok(notes)
 }
 
@@ -135,12 +123,12 @@ pub async fn snapshot_wanted(
     cluster: &Cluster,
     archive: &SharedStorage,
 ) -> Result<Option<Ts>, Failure> {
-    if archive.list(INGESTED_DIR).await?.is_empty() {
-        return Ok(None);
-    }
     // A restore registers before it leaves a note. In the other order, one that has just begun would be taken for dead, and the
     // snapshot would have a part of what it writes.
     let mut notes = notes(archive).await?;
+    if notes.is_empty() {
+        return Ok(None);
+    }
     let (keys, _) = imports::running(&cluster.etcd).await?;
     let running: BTreeSet<_> = keys
         .into_iter()

@@ -54,6 +54,7 @@ pub mod tidb;
 pub mod time_gate;
 pub mod truncation_point;
 mod trust;
+pub mod upgrade;
 pub mod volumes_read;
 
 use std::path::PathBuf;

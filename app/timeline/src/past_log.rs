@@ -52,7 +52,6 @@ mod tests {
     async fn only_restores_of_keys_and_times_of_the_log_bypass_it() {
         let storage = fixture::log(Ts::new(10), true, ("a".into(), "c".into())).await;
         fixture::set_checkpoint(&storage, Ts::new(100)).await;
-        let timeline = fixture::open(&storage).await;
         let notes = [
             (["b", "d"], 20, Some(30)),
             (["b", "c"], 40, None),
@@ -66,12 +65,10 @@ mod tests {
                 ranges: vec![(keys[0].into(), keys[1].into())],
                 restore: format!("restore-{at}"),
             };
-            storage
-                .put(&note.path(), note.encode().into())
-                .await
-                .unwrap();
+            ingest_notes::store(&storage, &note).await.unwrap();
         }
         let times = async || {
+            let timeline = fixture::open(&storage).await;
             let found = ArchiveFacts::read(&timeline).await.unwrap().state.bypasses;
             let times = found.iter().map(|hole| (hole.from.tso, hole.to.tso));
             times.collect::<Vec<_>>()

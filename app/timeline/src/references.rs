@@ -1,24 +1,15 @@
 //! Files of older snapshots to which newer ones refer. They stay while one does, in the folder where they lie.
 //!
-//! [`References`] reads them from the lists of the snapshots, so retention needs nothing else. Released versions do not know these lists.
-//! For them, each referring snapshot has a *guard* among the objects of `keep`, which they cannot read, and then they remove nothing.
+//! [`References`] reads them from the lists of the snapshots, so retention needs nothing else.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use pitr_failure::{Code, Failure, NextCommand, advice};
-use pitr_format::Ts;
 use pitr_format::catalog::Catalog;
-use pitr_format::object_name::HOLDS_DIR;
-use pitr_foundation::storage::if_exists;
-use pitr_foundation::time;
 use pitr_storage::{ObjectVersion, SharedStorage};
-use serde_json::json;
 
 use crate::base;
 use crate::snapshot_folders::{finished, is_referring, list_path};
-
-/// What the names of guards begin with. No name that a user chose has a `=`.
-const GUARD: &str = "snapshot=";
 
 /// Paths and sizes of the files to which other snapshots refer.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -96,45 +87,4 @@ impl References {
             (files + 1, bytes + size)
         })
     }
-}
-
-/// Makes released versions refuse to remove anything, because of the snapshot of this moment.
-pub async fn guard(archive: &SharedStorage, at: Ts) -> Result<(), Failure> {
-    // They expect a number, and show the text instead.
-    let note = json!({
-        "at": format!(
-            "the snapshot of {} needs files of older ones, which this version of tikv-pitr would remove: do not delete this object, use \
-             a newer version",
-            time::line(at)
-        ),
-        "made": time::local_now().get(),
-    });
-    let text = note.to_string().into_bytes();
-    Ok(archive.put(&path_of_guard(at), text.into()).await?)
-}
-
-/// Whether the guard of the snapshot of this moment is there.
-pub async fn is_guarded(archive: &SharedStorage, at: Ts) -> Result<bool, Failure> {
-    Ok(archive.head(&path_of_guard(at)).await?.is_some())
-}
-
-/// Moments of the snapshots that have a guard, finished or not.
-pub async fn guarded(archive: &SharedStorage) -> Result<Vec<Ts>, Failure> {
-    let listed = if_exists(archive.list(HOLDS_DIR).await)?.unwrap_or_default();
-    let moment = |path: &str| {
-        let name = path.strip_prefix(HOLDS_DIR)?.strip_prefix(GUARD)?;
-        name.strip_suffix(".json")?.parse().ok().map(Ts::new)
-    };
-    Ok(listed.iter().filter_map(|o| moment(&o.path)).collect())
-}
-
-/// Whether an object among those of `keep` is a guard.
-pub fn is_guard(path: &str) -> bool {
-    let name = path.strip_prefix(HOLDS_DIR);
-    name.is_some_and(|name| name.starts_with(GUARD))
-}
-
-/// Path of the guard of the snapshot of this moment.
-pub fn path_of_guard(at: Ts) -> String {
-    format!("{HOLDS_DIR}{GUARD}{at}.json")
 }

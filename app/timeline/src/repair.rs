@@ -7,17 +7,17 @@ use pitr_archive::encryption::stored_key_rings;
 use pitr_archive::open::truncated_to;
 use pitr_archive::{Archive, Damage};
 use pitr_failure::Failure;
-use pitr_format::catalog::{ADDITIONS, CATALOG_DIR, Catalog};
+use pitr_format::catalog::CATALOG_DIR;
 use pitr_format::object_name::{SNAPSHOT_HEAD, START_PROBE, TRUNCATE_SAFEPOINT};
 use pitr_format::{Ts, start_probe, truncate_safepoint, ts};
 use pitr_foundation::time;
 
 use super::catalog::{read_optional, reconcile, record_if_writable};
-use super::snapshot_folders::{is_referring, list_path};
+use super::snapshot_folders::list_path;
 use super::truncation_point::has_objects_before;
-use super::{base, holds, references, running, snapshot_head};
+use super::{base, holds, running, snapshot_head};
 
-/// Finds the objects that the catalog stands in for, and writes them again where that is possible: older versions depend on them.
+/// Finds the objects that the catalog stands in for, and writes them again where that is possible.
 /// Returns a warning for each.
 pub async fn repair(archive: &Archive) -> Result<Vec<String>, Failure> {
     let storage = archive.storage();
@@ -69,14 +69,6 @@ pub async fn rewrite_objects(archive: &Archive) -> Result<Vec<String>, Failure> 
             wrong.push((ring.path(), ring.encode()));
         }
     }
-    // An intact object may be newer than this catalog.
-    let additions = catalog.additions();
-    if catalog.copy.is_none() && additions != Catalog::default() {
-        let found = read_optional(storage, ADDITIONS).await?;
-        if found.is_none_or(|bytes| Catalog::decode(&bytes).is_err()) {
-            wrong.push((ADDITIONS.to_owned(), additions.encode()));
-        }
-    }
     let mut warnings = Vec::new();
     let safepoint = truncated_to(storage.as_ref(), archive.env().clock.as_ref()).await?;
     let begin = archive.info.truncate_safepoint;
@@ -98,17 +90,6 @@ pub async fn rewrite_objects(archive: &Archive) -> Result<Vec<String>, Failure> 
         let text = truncate_safepoint::encode(catalog.truncated_to);
         wrong.push((TRUNCATE_SAFEPOINT.to_owned(), text.into()));
     }
-    // An open note may be ended at any time, and a copy has each note as it was first seen.
-    for note in catalog
-        .gaps
-        .iter()
-        .filter(|note| note.end.is_some() && catalog.copy.is_none())
-    {
-        if read_optional(storage, &note.path()).await? != Some(note.encode()) {
-            wrong.push((note.path(), note.encode()));
-        }
-    }
-    wrong.extend(holds::damaged(archive).await?);
 
     let mut written = Vec::new();
     for (path, bytes) in wrong {
@@ -116,8 +97,6 @@ pub async fn rewrite_objects(archive: &Archive) -> Result<Vec<String>, Failure> 
         written.push((path, is_written));
     }
     if catalog.copy.is_none() {
-        written.extend(holds::rewrite_missing(archive).await?);
-        written.extend(rewrite_guards(archive).await?);
         written.extend(rewrite_heads(archive).await?);
     }
     running::expire_damaged(storage, Timestamp::now()).await?;
@@ -154,26 +133,6 @@ async fn rewrite_heads(archive: &Archive) -> Result<Vec<(String, bool)>, Failure
         }
     }
     Ok(written)
-}
-
-/// Writes the missing [guards](references) of snapshots. Retention removes one whose snapshot was deleted meanwhile.
-async fn rewrite_guards(archive: &Archive) -> Result<Vec<(String, bool)>, Failure> {
-    let storage = archive.storage();
-    let mut snapshots: Vec<_> = archive.catalog().snapshots.iter().collect();
-    snapshots.retain(|entry| entry.list_digest.is_some() && is_referring(&entry.folder));
-    if snapshots.is_empty() {
-        return Ok(Vec::new());
-    }
-
-    let guarded = references::guarded(storage).await?;
-    let mut missing = Vec::new();
-    for entry in snapshots {
-        if !guarded.contains(&entry.at) {
-            let is_written = references::guard(storage, entry.at).await.is_ok();
-            missing.push((references::path_of_guard(entry.at), is_written));
-        }
-    }
-    Ok(missing)
 }
 
 fn outcome(is_repaired: bool) -> &'static str {
@@ -241,8 +200,7 @@ pub async fn close_filled_gaps(archive: Archive) -> Result<Archive, Failure> {
 
 #[cfg(test)]
 mod tests {
-    use pitr_format::catalog::SnapshotEntry;
-    use pitr_format::ingested::Ingested;
+    use pitr_format::catalog::Catalog;
     use pitr_format::key_ring::KeyRing;
     use pitr_format::snapshot_meta::SnapshotMeta;
     use pitr_storage::SharedStorage;
@@ -254,14 +212,6 @@ mod tests {
     use crate::{fixture, snapshot_folders};
 
     const AT: Ts = Ts::compose(5_000_000, 0);
-    const PIN: &str = "tikv-pitr/holds/audit.json";
-
-    async fn pinned() -> SharedStorage {
-        let storage = fixture::log(AT, true, Default::default()).await;
-        let archive = open(&storage).await.unwrap();
-        holds::keep_log(&archive, "audit", AT).await.unwrap();
-        storage
-    }
 
     async fn rewrite(storage: &SharedStorage) -> Vec<String> {
         let archive = open(storage).await.unwrap();
@@ -269,14 +219,8 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn pins_notes_and_key_rings_come_back_after_each_harm() {
-        let storage = pinned().await;
-        let note = Ingested {
-            begin: AT,
-            end: Some(AT.next()),
-            ranges: vec![("a".into(), "b".into())],
-            restore: "r".to_owned(),
-        };
+    async fn the_key_ring_comes_back_after_each_harm() {
+        let storage = fixture::log(AT, true, Default::default()).await;
         let ring = KeyRing {
             generation: 1,
             method: "aes256-ctr".to_owned(),
@@ -284,28 +228,23 @@ mod tests {
             wrapped: Vec::new(),
             retired: Vec::new(),
         };
-        let add = |catalog: &mut Catalog| {
-            catalog.put_gap(&note);
-            catalog.put_key_ring(&ring);
-        };
+        let add = |catalog: &mut Catalog| catalog.put_key_ring(&ring);
         record(&open(&storage).await.unwrap(), add).await.unwrap();
-        assert_eq!(rewrite(&storage).await.len(), 2);
+        assert_eq!(rewrite(&storage).await.len(), 1);
 
-        for path in [PIN.to_owned(), note.path(), ring.path()] {
-            let intact = storage.get(&path).await.unwrap().to_vec();
-            // The last digit of the pinned time.
-            let mut flipped = intact.clone();
-            flipped[r#"{"at":"#.len() + AT.to_string().len() - 1] ^= 1;
-            let cut = intact[..intact.len() / 2].to_vec();
+        let path = ring.path();
+        let intact = storage.get(&path).await.unwrap().to_vec();
+        let mut flipped = intact.clone();
+        flipped[intact.len() / 2] ^= 1;
+        let cut = intact[..intact.len() / 2].to_vec();
 
-            for damaged in [None, Some(Vec::new()), Some(cut), Some(flipped)] {
-                match damaged {
-                    Some(bytes) => storage.put(&path, bytes.into()).await.unwrap(),
-                    None => storage.delete(&path).await.unwrap(),
-                }
-                assert_eq!(rewrite(&storage).await.len(), 1, "{path}");
-                assert_eq!(storage.get(&path).await.unwrap(), intact, "{path}");
+        for damaged in [None, Some(Vec::new()), Some(cut), Some(flipped)] {
+            match damaged {
+                Some(bytes) => storage.put(&path, bytes.into()).await.unwrap(),
+                None => storage.delete(&path).await.unwrap(),
             }
+            assert_eq!(rewrite(&storage).await.len(), 1);
+            assert_eq!(storage.get(&path).await.unwrap(), intact);
         }
     }
 
@@ -352,33 +291,5 @@ mod tests {
                 assert_eq!(storage.get(&path).await.unwrap(), intact);
             }
         }
-    }
-
-    #[tokio::test]
-    async fn a_pin_that_is_released_during_a_repair_does_not_come_back() {
-        let storage = pinned().await;
-        let outdated = open(&storage).await.unwrap();
-        holds::release(&outdated, "audit").await.unwrap();
-
-        assert!(rewrite_objects(&outdated).await.unwrap().is_empty());
-        assert_eq!(storage.head(PIN).await.unwrap(), None);
-    }
-
-    #[tokio::test]
-    async fn the_lost_guard_of_a_referring_snapshot_comes_back() {
-        let storage = pinned().await;
-        let add = |catalog: &mut Catalog| {
-            catalog.put_snapshot(SnapshotEntry {
-                at: AT,
-                folder: snapshot_folders::of_referring(AT),
-                list_digest: Some("00".to_owned()),
-                ..SnapshotEntry::default()
-            });
-        };
-        record(&open(&storage).await.unwrap(), add).await.unwrap();
-
-        assert_eq!(rewrite(&storage).await.len(), 1);
-        assert_eq!(references::guarded(&storage).await, Ok(vec![AT]));
-        assert!(rewrite(&storage).await.is_empty());
     }
 }

@@ -41,7 +41,7 @@ use self::map::CoverageMap;
 pub use self::map::Stretch;
 pub(crate) use self::meta_proof::MetaProof;
 use self::outline::{KeptOutlines, Logs, Outline, max_cached};
-pub use self::past_log::{PastLog, ingested};
+pub use self::past_log::PastLog;
 pub use self::proof::{Completeness, Coverage, Proof};
 pub use self::scope::ProofScope;
 use self::seal_check::SealCheck;

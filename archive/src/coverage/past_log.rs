@@ -4,15 +4,14 @@
 use bytes::Bytes;
 use pitr_env::Clock;
 use pitr_format::catalog::{CATALOG_DIR, Catalog};
-use pitr_format::ingested::{INGESTED_DIR, Ingested};
+use pitr_format::ingested::Ingested;
 use pitr_format::migration::{Compaction, Moved};
 use pitr_format::{EncodedRange, Ts};
-use pitr_storage::{Storage, empty_if_oversized};
+use pitr_storage::Storage;
 
 use super::map::Stretch;
 use crate::catalog;
 use crate::damage::Damage;
-use crate::fetch::{ATTEMPTS, get};
 use crate::migrations::{Migrations, uncovered_tables};
 use crate::open::{Archive, ArchiveError};
 
@@ -47,12 +46,11 @@ impl PastLog {
         clock: &dyn Clock,
         recorded: &Catalog,
     ) -> Result<PastLog, ArchiveError> {
-        let (migrations, ours, lists) = tokio::join!(
+        let (migrations, lists) = tokio::try_join!(
             Migrations::read(storage, clock),
-            ingested_with(storage, clock, &recorded.gaps),
             uncovered_tables(storage, clock),
-        );
-        let (migrations, mut ingested, lists) = (migrations?, ours?, lists?);
+        )?;
+        let mut ingested = recorded.gaps.clone();
         let mut by_br = migrations.ingested(storage, clock).await?;
         // A coordinator writes a note of its own for a run of BR that did not record its end.
         by_br.retain(|note| ingested.iter().all(|ours| ours.restore != note.restore));
@@ -140,37 +138,6 @@ fn covers(note: &Ingested, other: &Ingested) -> bool {
         })
     };
     note.begin <= other.begin && end_of(other) <= end_of(note) && other.ranges.iter().all(has_keys)
-}
-
-/// What our own restores put into the cluster past its log, in the order of time; [`PastLog`] has those of BR too.
-pub async fn ingested(
-    storage: &dyn Storage,
-    clock: &dyn Clock,
-) -> Result<Vec<Ingested>, ArchiveError> {
-    let recorded = catalog::read(storage, clock).await?.catalog;
-    ingested_with(storage, clock, &recorded.gaps).await
-}
-
-/// The notes of the catalog, and those that older versions have added or ended beside it.
-async fn ingested_with(
-    storage: &dyn Storage,
-    clock: &dyn Clock,
-    recorded: &[Ingested],
-) -> Result<Vec<Ingested>, ArchiveError> {
-    let mut notes = recorded.to_vec();
-    for object in storage.list(INGESTED_DIR).await? {
-        let known = notes.iter_mut().find(|note| note.path() == object.path);
-        if known.as_ref().is_some_and(|note| note.end.is_some()) {
-            continue;
-        }
-        let bytes = empty_if_oversized(get(storage, clock, &object.path, ATTEMPTS).await)?;
-        match (known, Ingested::decode(&bytes)) {
-            (Some(known), stored) => known.end = stored.ok().and_then(|note| note.end),
-            (None, stored) => notes.push(stored.map_err(|error| Damage::new(&object.path, error))?),
-        }
-    }
-    notes.sort_by_key(|note| note.begin);
-    Ok(notes)
 }
 
 #[cfg(test)]

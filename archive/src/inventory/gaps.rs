@@ -2,10 +2,10 @@
 
 use std::path::Path;
 
-use pitr_format::catalog::{DamagedObject, MAX_DAMAGED_OBJECTS, UnloggedChange};
+use pitr_format::catalog::{DamagedObject, MAX_DAMAGED_OBJECTS, UnloggedChange, UnloggedKind};
 use pitr_format::ingested::Ingested;
 use pitr_format::object_name::{BACKUP_LOCK, MetaName, oldest_change};
-use pitr_format::{EncodedRange, Ts, difference, ts};
+use pitr_format::{EncodedRange, Ts, ts};
 
 use super::last_check::{LastCheck, interval};
 use crate::coverage::{self, PastLog, Proof, ProofScope, Stretch};
@@ -42,7 +42,7 @@ pub fn pass_on(archive: &Archive, state: &mut State) {
 }
 
 fn inherited(archive: &Archive, state: &State) -> Vec<Inherited> {
-    // With the expired entries, because other versions and tools truncate the log without passing them on.
+    // With the expired entries, because other tools truncate the log without passing them on.
     let mut log = recorded_after(archive, Vec::new(), Ts::ZERO);
     let catalog = archive.catalog();
     log.gaps.extend(catalog.gaps.iter().flat_map(of_import));
@@ -57,7 +57,7 @@ fn inherited(archive: &Archive, state: &State) -> Vec<Inherited> {
     });
     // The snapshot of the cluster behind it may have expired.
     origin.based_on = origin.based_on.max(catalog.truncated_to.min(began_with));
-    let mut all = state.defects();
+    let mut all = state.inherited.clone();
     log.pass_on(origin, state.at, &mut all);
     all
 }
@@ -67,14 +67,13 @@ fn recorded_after(archive: &Archive, keys: Vec<EncodedRange>, after: Ts) -> Fact
     let mut facts = Facts::of_log(info.log_min(), info.log_max, info.proven_empty()).for_keys(keys);
     let catalog = archive.catalog();
 
-    let named: Vec<_> = catalog.findings().iter().map(Gap::of_finding).collect();
-    // An entry for released versions counts only if its finding, which has the keys, is gone.
-    let is_named =
-        |change: &UnloggedChange| named.iter().any(|gap| gap.cause.change() == Some(*change));
-    let unnamed = catalog.unlogged.iter().filter(|change| !is_named(change));
+    let changes = catalog.unlogged.iter().copied().map(Gap::of_change);
+    let recorded: Vec<_> = changes
+        .chain(catalog.findings().iter().map(Gap::of_finding))
+        .collect();
     let unconfirmed = (catalog.audit.unconfirmed_since())
         .map(|since| Gap::new((since, Ts::MAX), Cause::Unconfirmed));
-    let all = unnamed.copied().map(Gap::of_change).chain(named.clone());
+    let all = recorded.iter().cloned();
     facts
         .gaps
         .extend(all.chain(unconfirmed).filter(|gap| gap.up_to > after));
@@ -82,9 +81,13 @@ fn recorded_after(archive: &Archive, keys: Vec<EncodedRange>, after: Ts) -> Fact
     let missing = facts.gaps.iter().filter(|gap| gap.cause == Cause::Missing);
     facts.lost_history = missing.cloned().collect();
 
+    let changes: Vec<_> = recorded
+        .iter()
+        .filter_map(|gap| gap.cause.change())
+        .collect();
     for gap in &mut facts.gaps {
         if let Cause::Diverged(change) = &mut gap.cause {
-            *change = reconsidered(*change, &catalog.unlogged);
+            *change = reconsidered(*change, &changes);
             gap.up_to = change.to;
         }
     }
@@ -94,16 +97,17 @@ fn recorded_after(archive: &Archive, keys: Vec<EncodedRange>, after: Ts) -> Fact
 /// A range delete or an ingest also changes what the cluster shows of earlier times. If one is noticed between a compared time and
 /// its comparison, the archive may be right at that time, and is known to be wrong only from the comparison on.
 fn reconsidered(change: UnloggedChange, all: &[UnloggedChange]) -> UnloggedChange {
-    if !difference::is_entry(&change) {
+    let is_difference = |change: &UnloggedChange| change.kind == UnloggedKind::Difference;
+    if !is_difference(&change) {
         return change;
     }
     let until_comparison = all
         .iter()
-        .find(|next| difference::entry(change.to, next.to) == Some(**next));
+        .filter(|next| is_difference(next) && next.to > change.to)
+        .find(|next| next.from.physical_ms() == change.to.physical_ms());
     let is_explained = |next: &&UnloggedChange| {
-        all.iter().any(|other| {
-            !difference::is_entry(other) && other.from < next.to && next.from < other.to
-        })
+        all.iter()
+            .any(|other| !is_difference(other) && other.from < next.to && next.from < other.to)
     };
     until_comparison
         .filter(is_explained)
@@ -300,15 +304,16 @@ pub fn oldest_record(object: &str) -> Ts {
 
 #[cfg(test)]
 mod tests {
-    use pitr_format::catalog::UnloggedKind;
-
     use super::*;
 
     #[test]
     fn a_range_delete_that_is_noticed_later_can_explain_a_difference() {
         let at = |ms| Ts::compose(ms, 0);
-        let [first, second] =
-            [(10, 20), (20, 30)].map(|(from, to)| difference::entry(at(from), at(to)).unwrap());
+        let [first, second] = [(10, 20), (20, 30)].map(|(from, to)| UnloggedChange {
+            kind: UnloggedKind::Difference,
+            from: at(from),
+            to: at(to),
+        });
         for (from, to, wrong_from) in [(25, 35, 30), (30, 35, 20), (1, 5, 20)] {
             let delete = UnloggedChange {
                 kind: UnloggedKind::RangeDelete,

@@ -241,7 +241,7 @@ pub async fn is_lost_after(archive: &Archive, time: Ts) -> Result<bool, StorageE
     Ok(false)
 }
 
-/// The counters add up even where GC removed changes before TiKV read them. Released versions read the seals, but no findings.
+/// The counters add up even where GC removed changes before TiKV read them. No seal may prove such a time.
 fn exclude_lost_history(seals: &mut Seals, findings: &[Finding]) {
     for finding in findings {
         if finding.kind == FindingKind::HistoryLost && finding.to > seals.until {

@@ -5,7 +5,7 @@
 //! | `bases/<ts>/` | `backupmeta` | all in the folder, as BR wants it |
 //! | `tikv-pitr/bases/<ts>/` | `files` | some may lie in other folders, and their names begin with `/` |
 //!
-//! Released versions read only the first kind. There they would take the second for unfinished ones, and remove them.
+//! BR can read only the first kind.
 
 use pitr_format::object_name::{
     BACKUP_META, REFERRING_SNAPSHOTS_DIR, SNAPSHOT_FILES, SNAPSHOTS_DIR,

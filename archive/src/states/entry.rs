@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::period::Period;
 use crate::open::Archive;
+use crate::upgrade::read_defects;
 use crate::verdict::Inherited;
 
 /// The folder of all states and of their index.
@@ -42,11 +43,17 @@ pub struct State {
     pub verified: Ts,
     /// An object that it needs and that was found to be damaged.
     pub damage: Option<StateDamage>,
-    /// Why it may differ from the cluster. Version 0.3.0 knows only this, and drops `inherited`.
-    pub doubt: Option<String>,
-    /// The same for the verdict.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    /// Why it may differ from the cluster.
+    #[serde(
+        flatten,
+        serialize_with = "write_defects",
+        deserialize_with = "read_defects"
+    )]
     pub inherited: Vec<Inherited>,
+}
+
+fn write_defects<S: serde::Serializer>(defects: &[Inherited], to: S) -> Result<S::Ok, S::Error> {
+    to.collect_map((!defects.is_empty()).then_some(("inherited", defects)))
 }
 
 /// A name from `keep NAME --only`.
@@ -75,28 +82,18 @@ impl State {
             || archive.closed_at().is_some_and(|end| self.at > end)
     }
 
-    /// Returns what it is known to have inherited from its log.
-    pub fn defects(&self) -> Vec<Inherited> {
-        match &self.doubt {
-            Some(doubt) if self.inherited.is_empty() => vec![Inherited::of_doubt(doubt)],
-            _ => self.inherited.clone(),
-        }
-    }
-
-    /// Adds to its [defects](State::defects).
+    /// Adds to what it has inherited from its log.
     pub fn inherit(&mut self, defects: impl IntoIterator<Item = Inherited>) {
         for new in defects {
-            let known = self.defects();
-            if !known.contains(&new) {
-                self.doubt.get_or_insert(new.finding().1.cause.to_string());
-                self.inherited = [known, vec![new]].concat();
+            if !self.inherited.contains(&new) {
+                self.inherited.push(new);
             }
         }
     }
 
     /// Whether neither damage nor a doubt is recorded.
     pub fn is_sound(&self) -> bool {
-        self.damage.is_none() && self.doubt.is_none()
+        self.damage.is_none() && self.inherited.is_empty()
     }
 
     /// Whether it is sound, and `folder` is another attempt to create a state of its time.

@@ -17,7 +17,7 @@ use crate::damage::Damage;
 use crate::error::ArchiveError;
 use crate::open::Archive;
 
-/// The generations of the index. It is not part of the catalog, whose unknown members released versions drop.
+/// The generations of the index.
 pub const INDEX: Series = Series {
     dir: "tikv-pitr/states/index/",
     digits: 20,
@@ -83,5 +83,5 @@ pub fn choose<'a>(archive: &Archive, states: &'a [State], at: Ts) -> Option<&'a 
     let own = states
         .iter()
         .filter(|state| state.at == at && !state.is_discarded(archive));
-    own.min_by_key(|state| (state.doubt.is_some(), state.damage.is_some()))
+    own.min_by_key(|state| (!state.inherited.is_empty(), state.damage.is_some()))
 }

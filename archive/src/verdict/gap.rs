@@ -5,7 +5,7 @@ use std::fmt;
 use pitr_format::catalog::{UnloggedChange, UnloggedKind};
 use pitr_format::finding::{Finding, FindingKind};
 use pitr_format::object_name::{CHECKPOINT_DIR, META_DIR};
-use pitr_format::{EncodedRange, Ts, difference, r_keys};
+use pitr_format::{EncodedRange, Ts, r_keys};
 
 use crate::damage::Damage;
 
@@ -206,8 +206,6 @@ impl Gap {
                 keys: r_keys::range(),
                 ..Gap::new((change.to.prev(), change.to), Cause::Diverged(change))
             }
-        } else if difference::is_entry(&change) {
-            Gap::new((change.from, change.to), Cause::Diverged(change))
         } else {
             Gap::new((change.from, change.to), Cause::Unlogged(change))
         }
@@ -215,11 +213,15 @@ impl Gap {
 
     /// The gap that a finding describes.
     pub fn of_finding(finding: &Finding) -> Self {
-        let cause = match (&finding.kind, finding.released_entry()) {
-            (_, Some(entry)) => Cause::Diverged(entry),
-            (FindingKind::HistoryLost, _) => Cause::Missing,
-            (FindingKind::Unmonitored, _) => Cause::Unmonitored(finding.detail.clone()),
-            (kind, _) => Cause::Unmonitored(format!(
+        let cause = match &finding.kind {
+            FindingKind::Difference => Cause::Diverged(UnloggedChange {
+                kind: UnloggedKind::Difference,
+                from: finding.from,
+                to: finding.to,
+            }),
+            FindingKind::HistoryLost => Cause::Missing,
+            FindingKind::Unmonitored => Cause::Unmonitored(finding.detail.clone()),
+            kind => Cause::Unmonitored(format!(
                 "a newer version of tikv-pitr has recorded a finding of the kind {:?}",
                 String::from(kind.clone())
             )),

@@ -28,8 +28,8 @@ enum StoredCause {
 }
 
 impl Inherited {
-    /// A doubt of which only the description was stored.
-    pub(crate) fn of_doubt(doubt: &str) -> Self {
+    /// A doubt of which only the description is known.
+    pub fn of_doubt(doubt: &str) -> Self {
         let cause = Cause::DoubtfulSnapshot(doubt.to_owned());
         Inherited::new(Grade::Inexact, &Gap::always(cause))
     }
@@ -45,6 +45,13 @@ impl Inherited {
                 Cause::Diverged(change) => StoredCause::Diverged(*change),
                 other => StoredCause::Other(other.to_string()),
             },
+        }
+    }
+
+    pub(crate) fn divergence_mut(&mut self) -> Option<&mut UnloggedChange> {
+        match &mut self.cause {
+            StoredCause::Diverged(change) => Some(change),
+            _ => None,
         }
     }
 
@@ -80,7 +87,7 @@ impl Facts {
         let stored = known.len();
         for (grade, gap) in &self.from_origin(origin, at).findings {
             let new = Inherited::new(*grade, gap);
-            // The entry for released versions outlasts its finding, and has no keys.
+            // A migrated difference may have lost the keys that the state still has.
             let has_keys = gap.cause.change().is_some()
                 && gap.keys == EncodedRange::ALL
                 && known[..stored].iter().any(|old| old.cause == new.cause);

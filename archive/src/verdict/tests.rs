@@ -1,5 +1,5 @@
 use pitr_format::catalog::{UnloggedChange, UnloggedKind};
-use pitr_format::{EncodedRange, Ts, difference, r_keys};
+use pitr_format::{EncodedRange, Ts, r_keys};
 
 use super::{Cause, Facts, Gap, Grade, Origin};
 use crate::damage::Damage;
@@ -223,19 +223,6 @@ fn a_derived_snapshot_does_not_end_a_difference() {
         let facts = archive(&[(2, 2)], &[gap]);
         assert_eq!(facts.can_replace_log(facts.snapshots[0]), expected);
     }
-}
-
-#[test]
-fn a_difference_is_stored_as_an_ingest_that_is_recognized() {
-    let (equal_at, differs_at) = (Ts::compose(5, 3), Ts::compose(6, 0));
-    let entry = difference::entry(equal_at, differs_at).unwrap();
-    assert_eq!(Gap::of_change(entry).cause, Cause::Diverged(entry));
-    let ingest = UnloggedChange {
-        from: equal_at,
-        ..entry
-    };
-    assert_eq!(Gap::of_change(ingest).cause, Cause::Unlogged(ingest));
-    assert_eq!(difference::entry(equal_at, equal_at), None);
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! The authority of a process over the log of one task: it has to serve the store, and the archive has to be that of its cluster.
 //!
 //! The coordinator regularly grants the claim on the archive for some time ([`GrantedClaims`]). Without a grant, the claim is read from
-//! the archive: older coordinators send no claim, and some clusters do not run ours. A claim whose holder is gone, or has given it up, then
+//! the archive: some clusters do not run our coordinator. A claim whose holder is gone, or has given it up, then
 //! keeps nobody from writing. Nor does an archive without any claim: until the coordinator has made the first one, seconds after the
 //! start of the log, a copy of the cluster could write there, too.
 

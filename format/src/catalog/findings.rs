@@ -1,4 +1,4 @@
-//! The members of the catalog that released versions do not know, and drop when they write it.
+//! What checks and detectors have learned about the log.
 
 use serde::{Deserialize, Serialize};
 
@@ -62,10 +62,6 @@ impl Catalog {
 
     /// Adds a finding, or extends one with the same beginning. If there are too many, the older ones become less precise.
     pub fn put_finding(&mut self, found: &Finding) {
-        if let Some(entry) = found.released_entry() {
-            self.put_unlogged(entry);
-        }
-
         // A difference is certain from its end on, so a later end would weaken it.
         let is_extended = |known: &&mut Finding| {
             (&known.kind, known.from, known.keys()) == (&found.kind, found.from, found.keys())
@@ -84,17 +80,13 @@ impl Catalog {
     fn merge_oldest_finding(&mut self) {
         for position in 0..self.findings.len() {
             let oldest = self.findings[position].clone();
-            // The released entry of a difference takes its place.
-            if oldest.kind != FindingKind::Difference {
-                let mut later = self.findings[position + 1..].iter_mut();
-                let Some(next) = later.find(|next| next.kind == oldest.kind) else {
-                    continue;
-                };
+            let mut later = self.findings[position + 1..].iter_mut();
+            if let Some(next) = later.find(|next| next.kind == oldest.kind) {
                 let times = (oldest.from.min(next.from), oldest.to.max(next.to));
                 *next = Finding::new(oldest.kind, times, oldest.detail);
+                self.findings.remove(position);
+                return;
             }
-            self.findings.remove(position);
-            return;
         }
     }
 
@@ -111,28 +103,6 @@ impl Catalog {
     /// Removes the findings for which `is_retained` is false.
     pub fn retain_findings(&mut self, is_retained: impl FnMut(&Finding) -> bool) {
         self.findings.retain(is_retained);
-    }
-
-    /// Returns whether a released version wrote this generation, which then lacks the [additions](Catalog::additions).
-    pub fn lacks_additions(&self) -> bool {
-        self.lacks_additions
-    }
-
-    /// Returns a catalog with only the members that released versions drop.
-    pub fn additions(&self) -> Catalog {
-        let mut additions = Catalog::default();
-        additions.adopt_additions(self);
-        additions
-    }
-
-    /// Replaces its [additions](Catalog::additions) by those of another catalog.
-    pub fn adopt_additions(&mut self, other: &Catalog) {
-        self.findings.clone_from(&other.findings);
-        self.audit = other.audit;
-        self.long_term.clone_from(&other.long_term);
-        self.logged_ddl.clone_from(&other.logged_ddl);
-        self.unknown = other.unknown.clone();
-        self.lacks_additions = false;
     }
 }
 
@@ -217,16 +187,11 @@ mod tests {
         assert_eq!(catalog.findings().len(), MAX_FINDINGS);
         for number in 0..2 * MAX_FINDINGS as u64 {
             let time = at(10 * number + 3);
-            let is_covered = if number % 2 == 0 {
-                let mut findings = catalog.findings().iter();
-                findings.any(|found| {
-                    found.kind == FindingKind::HistoryLost
-                        && (found.from..=found.to).contains(&time)
-                })
-            } else {
-                let mut entries = catalog.unlogged.iter();
-                entries.any(|entry| (entry.from..=entry.to).contains(&time))
-            };
+            let is_lost = number % 2 == 0;
+            let is_covered = catalog.findings().iter().any(|found| {
+                (found.kind == FindingKind::HistoryLost) == is_lost
+                    && (found.from..=found.to).contains(&time)
+            });
             assert!(is_covered, "{number}");
         }
     }

@@ -13,8 +13,6 @@ use crate::Ts;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Upkeep {
-    /// Whether snapshots follow the need, and flushes are requested, by default. Not set in archives that 0.3.0 or an older version began.
-    pub snapshots_by_need: bool,
     /// The intervals that the jobs last applied.
     pub cadence: Option<Cadence>,
     /// DDL jobs explain the ingests and schema changes from the newest snapshot up to this time.

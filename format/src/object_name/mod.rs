@@ -49,8 +49,6 @@ pub const LAST_PROOF: &str = "tikv-pitr/last-proof.json";
 pub const LAST_VERIFY_RESTORE: &str = "tikv-pitr/last-verify-restore.json";
 /// What the last `verify live` found. Ours alone.
 pub const LAST_VERIFY_LIVE: &str = "tikv-pitr/last-verify-live.json";
-/// Moments that users hold against retention, one object for each.
-pub const HOLDS_DIR: &str = "tikv-pitr/holds/";
 /// Folder of the snapshots in a log archive; each has one of its own, named after its moment.
 pub const SNAPSHOTS_DIR: &str = "bases/";
 /// Folder of the snapshots that refer to files of others, named like those in [`SNAPSHOTS_DIR`]. Versions that would delete such files

@@ -145,7 +145,7 @@ async fn pin(args: &Args, name: &str) -> Outcome {
     show(archive.storage(), args.output, |_| line(&pin)).await
 }
 
-/// Warns if `--at NAME` may not select the `requested` time. None of these cases is refused, because released versions accept them.
+/// Warns if `--at NAME` may not select the `requested` time.
 fn warn_of_meaning(Hold { name, at, .. }: &Hold, requested: Ts) {
     if at.ts() != requested {
         output::warn_of([advice![

@@ -64,9 +64,6 @@ pub struct Args {
     /// Start a task that can crash this TiKV version, or whose key it ignores (`PITR1107`).
     #[arg(long, hide_short_help = true)]
     allow_unsafe_version: bool,
-    /// Start although sidecars of an older version run, which do not log the keys that begin with `r`. Otherwise it has no effect.
-    #[arg(long, hide_short_help = true)]
-    allow_r: bool,
     /// Start although there is RawKV data. It is not logged, and a write to a raw key shorter than 8 bytes crashes TiKV while a log runs.
     /// The search for it takes at most 10 s.
     #[arg(long, hide_short_help = true)]
@@ -109,7 +106,6 @@ impl Args {
     fn exceptions(&self) -> Vec<Exception> {
         let flags = [
             (self.allow_unsafe_version, Exception::UnsafeVersion),
-            (self.allow_r, Exception::UncapturedKeys),
             (self.allow_raw_keys, Exception::RawKeys),
             (self.single_writer, Exception::SingleWriter),
         ];

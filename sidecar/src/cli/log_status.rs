@@ -92,7 +92,6 @@ fn text(report: &Report) -> String {
         let no_keys = task.note_of_no_keys.iter();
         lines.extend(no_keys.map(|note| format!("note: {note}")));
         lines.extend(task.note_of_older_data().map(super::output::advice));
-        lines.extend(task.note_of_unproven());
         let note = task.raw_keys.as_ref().and_then(RawKeys::note);
         lines.extend(note.map(|note| format!("note: {note}")));
         lines.push(format!(

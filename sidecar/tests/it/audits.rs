@@ -216,13 +216,15 @@ fn a_snapshot_confirms_a_complete_log_and_exposes_one_that_lacks_transactions() 
     let copy = Storage::new();
     tikv_pitr(&["archive", "copy", "-s", &url, "--to", &copy.url(), "--json"]).json();
 
-    // The finding outlasts the catalog, and the one that is rebuilt has it again.
+    // Without the catalog, and with the one that is rebuilt, the time is still no success.
     for archive in [&scene.archive, &copy] {
         let url = archive.url();
+        let verify = || tikv_pitr(&["verify", "restore", "--at", &at, "-s", &url]);
+        verify().fails_with(23, &["differ"]);
         std::fs::remove_dir_all(archive.dir().join(CATALOG_DIR)).unwrap();
-        tikv_pitr(&["verify", "restore", "--at", &at, "-s", &url]).fails_with(23, &["differ"]);
+        verify().fails_with(23, &["the catalog was lost"]);
         tikv_pitr(&["verify", "data", "-s", &url]);
-        tikv_pitr(&["verify", "restore", "--at", &at, "-s", &url]).fails_with(23, &["differ"]);
+        verify().fails_with(23, &["the catalog was lost"]);
     }
 }
 

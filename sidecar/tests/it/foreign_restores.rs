@@ -6,6 +6,8 @@ use pitr_format::{EncodedKey, Ts};
 use pitr_playground::store::change::Modify;
 use pitr_restore_worker::engine::EngineCf;
 
+use pitr_format::catalog::{CURRENT, Catalog};
+
 use crate::command::tikv_pitr;
 use crate::coordination::page;
 use crate::pauses::Keys;
@@ -189,14 +191,9 @@ fn an_import_by_lightning_is_a_gap_while_it_runs_and_the_log_goes_on() {
 
 /// Notes of imports in an archive: when each began.
 fn noted_begins(archive: &Storage) -> Vec<u64> {
-    let notes = std::fs::read_dir(archive.dir().join("tikv-pitr/ingested"));
-    let notes = notes.into_iter().flatten().flatten();
-    let begin = |note: std::fs::DirEntry| {
-        let json = std::fs::read(note.path()).unwrap();
-        let json: serde_json::Value = serde_json::from_slice(&json).unwrap();
-        json["begin"].as_u64().unwrap()
-    };
-    notes.map(begin).collect()
+    let stored = std::fs::read(archive.dir().join(CURRENT)).unwrap();
+    let notes = Catalog::decode(&stored).unwrap().gaps;
+    notes.iter().map(|note| note.begin.get()).collect()
 }
 
 #[test]

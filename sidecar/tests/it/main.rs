@@ -107,6 +107,7 @@ mod unlogged_changes;
 mod unmounted;
 mod unread_log;
 mod unsafe_keys;
+mod upgrades;
 mod verifications;
 mod views;
 mod whole_way;

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::PathBuf;
 
 use pitr_format::Ts;
-use pitr_format::catalog::ADDITIONS;
+use pitr_format::catalog::MARKER;
 use pitr_format::digest::ScanDigest;
 use pitr_lifecycle::{Setup, Step, World};
 
@@ -50,7 +50,7 @@ impl Modelled {
     /// Makes it an archive that has never had a catalog.
     pub fn remove_catalog(&self) {
         let _ = fs::remove_dir_all(self.path(CATALOG));
-        let _ = fs::remove_file(self.path(ADDITIONS));
+        let _ = fs::remove_file(self.path(MARKER));
     }
 
     /// Commits a value and flushes it.

@@ -10,7 +10,6 @@ use pitr_format::{EncodedKey, EncodedRange, r_keys};
 use serde_json::{Value, json};
 
 use crate::command::{Ran, tikv_pitr};
-use crate::pauses::Keys;
 use crate::recorder::Recorder;
 use crate::small_objects::forget_heads;
 use crate::system::{Client, Cluster, Sidecar, Storage, load, wait_until};
@@ -22,9 +21,7 @@ const BACKUP_CALL: &str = "backup.Backup/backup";
 fn an_empty_range_causes_no_split_and_no_backup() {
     let (mut cluster, archive) = (Cluster::start(), Storage::new());
     let recorder = Recorder::before(&mut cluster);
-    cluster
-        .log_start_with(&archive.url(), &["--allow-r"])
-        .json();
+    cluster.log_start(&archive.url()).json();
     let (client, sidecar) = (Client::of(&cluster), Sidecar::start(&cluster));
     let regions = client.regions();
     client.write(&load(1));
@@ -173,33 +170,6 @@ fn a_dead_clients_lock_is_resolved_and_a_live_one_is_reported() {
             < locked.get()
     );
     sidecar.stop();
-}
-
-#[test]
-fn they_are_not_protected_while_an_older_sidecar_runs() {
-    let (cluster, archive) = (Cluster::start(), Storage::new());
-    Client::of(&cluster).put(b"reports", b"1");
-    let (keys, seat) = (Keys::of(&cluster), "/tikv-pitr/v1/store/1");
-    keys.put(seat.to_owned(), br#"{"version":"0.2.0"}"#.to_vec());
-    assert_eq!(
-        cluster.log_start(&archive.url()).error()["code"],
-        "PITR1315"
-    );
-    cluster
-        .log_start_with(&archive.url(), &["--allow-r"])
-        .json();
-    cluster
-        .run(&["log", "status"])
-        .fails_with(21, &["upgrade all sidecars"]);
-    assert_eq!(
-        cluster.log_status()["tasks"][0]["unproven_ranges"],
-        json!(["[72, 73)"])
-    );
-    keys.delete(seat);
-    assert_eq!(
-        cluster.log_status()["tasks"][0]["unproven_ranges"],
-        json!([])
-    );
 }
 
 /// A cluster whose log has one key, and whose sidecar has stopped.

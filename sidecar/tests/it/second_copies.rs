@@ -420,7 +420,7 @@ fn any_object_that_is_missing_or_truncated_in_the_copy_is_copied_again() {
                 ran.stderr
             );
             assert_eq!(ran.json()["restorable"], expected["restorable"], "{name:?}");
-            if name.ends_with("catalog-additions") {
+            if name.ends_with(pitr_format::catalog::MARKER) {
                 // Only its existence matters.
                 assert!(harmed.exists());
                 continue;

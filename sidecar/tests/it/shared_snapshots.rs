@@ -134,12 +134,6 @@ fn files(folder: &Path) -> Vec<PathBuf> {
         .collect()
 }
 
-/// What the released versions do with each object in `tikv-pitr/holds/` before they remove anything.
-fn can_be_read_by_released_versions(hold: &Path) -> bool {
-    let stored: Value = serde_json::from_slice(&fs::read(hold).unwrap()).unwrap();
-    stored["at"].is_u64() && stored["made"].is_u64()
-}
-
 #[test]
 fn three_generations_equal_the_cluster_while_the_snapshots_before_them_go() {
     let regions = Regions::new();
@@ -150,16 +144,6 @@ fn three_generations_equal_the_cluster_while_the_snapshots_before_them_go() {
         assert!(referenced >= 7, "{referenced}");
         all.push(at);
     }
-    let holds = regions.archive.dir().join("tikv-pitr/holds");
-    let guards = || {
-        fs::read_dir(&holds)
-            .unwrap()
-            .map(|entry| entry.unwrap().path())
-    };
-    assert_eq!(guards().count(), 3);
-    assert!(!guards().any(|guard| can_be_read_by_released_versions(&guard)));
-    let listed = tikv_pitr(&["keep", "-s", &regions.archive.url(), "--json"]);
-    assert_eq!(listed.json()["held"], Value::Array(Vec::new()));
 
     let before = regions.first_files().len();
     let truncated = regions.truncate(all[2]);
@@ -170,7 +154,6 @@ fn three_generations_equal_the_cluster_while_the_snapshots_before_them_go() {
         truncated["files_kept"].as_u64() >= Some(kept as u64),
         "{truncated}"
     );
-    assert_eq!(guards().count(), 1);
     regions.restores(all[2]);
     let later = regions.change(&[1]);
     regions.restores(later);
@@ -179,7 +162,7 @@ fn three_generations_equal_the_cluster_while_the_snapshots_before_them_go() {
     let last = regions.change(&[0, 1, 2, 3, 4, 5, 6, 7, 8, 9]);
     assert_eq!(regions.make(last), 0);
     regions.truncate(last);
-    assert_eq!((regions.first_files().len(), guards().count()), (0, 0));
+    assert_eq!(regions.first_files().len(), 0);
     assert!(files(&regions.folder(all[2])).is_empty());
     regions.restores(last);
 }

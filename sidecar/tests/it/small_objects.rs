@@ -4,9 +4,8 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use pitr_format::catalog::{ADDITIONS, CATALOG_DIR, CURRENT, Catalog};
-use pitr_format::finding::{Finding, FindingKind};
-use pitr_format::ingested::{INGESTED_DIR, Ingested};
+use pitr_format::catalog::{CURRENT, Catalog, MARKER};
+use pitr_format::ingested::Ingested;
 use pitr_format::object_name::{CHECKPOINT_DIR, SNAPSHOT_HEAD};
 use pitr_format::{Ts, backup_meta, checkpoint_ts, claim};
 use pitr_timeline::catalog;
@@ -38,7 +37,7 @@ enum Outcome {
 const SNAPSHOT: &str = "bases/<ts>/";
 
 /// The objects. A folder stands for the last object in it.
-const OBJECTS: [(&str, Outcome); 25] = [
+const OBJECTS: [(&str, Outcome); 23] = [
     ("backupmeta", Outcome::Restored),
     ("backup.lock", Outcome::Ignored),
     ("v1_stream_trancate_safepoint.txt", Outcome::Restored),
@@ -49,9 +48,7 @@ const OBJECTS: [(&str, Outcome); 25] = [
     ("tikv-pitr/claim/", Outcome::Replaced(is_claim)),
     ("tikv-pitr/catalog/current", Outcome::Replaced(is_catalog)),
     ("tikv-pitr/catalog/generations/", Outcome::Ignored),
-    ("tikv-pitr/catalog-additions", Outcome::Ignored),
-    ("tikv-pitr/holds/audit.json", Outcome::Restored),
-    (INGESTED_DIR, Outcome::Restored),
+    (MARKER, Outcome::Replaced(|_| true)),
     ("tikv-pitr/last-proof.json", Outcome::Ignored),
     ("tikv-pitr/last-verify-restore.json", Outcome::Ignored),
     ("tikv-pitr/last-verify-live.json", Outcome::Ignored),
@@ -73,17 +70,8 @@ const OBJECTS_OF_COPY: [(&str, &str); 3] = [
     (SNAPSHOT_HEAD, SNAPSHOT_HEAD),
 ];
 
-/// The backup of a copy's findings, with the paths after two changes. The next pass makes up for the loss of either.
-const FINDINGS_OF_COPY: [(&str, &str); 2] = [
-    (ADDITIONS, ADDITIONS),
-    (
-        "tikv-pitr/findings/<n>",
-        "tikv-pitr/findings/0000000000000002",
-    ),
-];
-
 /// The objects of `STORED_FORMS.md` that are not in the table, and why.
-const EXCEPTIONS: [(&str, &str); 13] = [
+const EXCEPTIONS: [(&str, &str); 17] = [
     (
         "v1/global_checkpoint/0.ts",
         "only TiKV's own log has it: `an_interval_below_that_of_tikv_is_requested` harms it",
@@ -97,7 +85,11 @@ const EXCEPTIONS: [(&str, &str); 13] = [
     ("tikv-pitr/metas/", COPIES),
     ("tikv-pitr/sorted/", COPIES),
     ("tikv-pitr/keys/<generation>", IN_REPAIR),
-    ("tikv-pitr/holds/snapshot=<ts>.json", IN_REPAIR),
+    ("tikv-pitr/holds/snapshot=<ts>.json", SUPERSEDED),
+    ("tikv-pitr/holds/<name>.json", SUPERSEDED),
+    ("tikv-pitr/ingested/<ts>.json", SUPERSEDED),
+    ("tikv-pitr/catalog-additions", SUPERSEDED),
+    ("tikv-pitr/findings/<n>", SUPERSEDED),
     ("tikv-pitr/moved-out/", "nothing reads it"),
     (
         "tikv-pitr/snapshot-answers/",
@@ -119,6 +111,7 @@ const EXCEPTIONS: [(&str, &str); 13] = [
 const DATA: &str =
     "data that cannot be rebuilt: the damage is reported, and a new snapshot follows";
 const COPIES: &str = "large copies of the log, which readers replace with the originals";
+const SUPERSEDED: &str = "only format 1 has it: the tests of the migration harm it";
 const IN_REPAIR: &str = "this archive has none: the tests of `pitr_timeline::repair` harm it";
 
 fn has_expiry(bytes: &[u8]) -> bool {
@@ -179,7 +172,7 @@ fn file_of(archive: &Storage, object: &str) -> PathBuf {
     files_below(&path).pop().unwrap_or(path)
 }
 
-fn change_catalog(archive: &Storage, change: impl Fn(&mut Catalog)) {
+pub fn change_catalog(archive: &Storage, change: impl Fn(&mut Catalog)) {
     tokio::runtime::Runtime::new().unwrap().block_on(async {
         let storage = pitr_storage::open_url(&archive.url()).unwrap();
         let opened = catalog::open(&storage).await.unwrap();
@@ -205,8 +198,6 @@ fn add_import(archive: &Storage) {
         restore: "import".to_owned(),
     };
     change_catalog(archive, |catalog| catalog.put_gap(&note));
-    fs::create_dir_all(archive.dir().join(INGESTED_DIR)).unwrap();
-    fs::write(archive.dir().join(note.path()), note.encode()).unwrap();
 }
 
 fn log(cluster: &Cluster, key: &str) -> Ts {
@@ -244,36 +235,6 @@ fn logged(cluster: &Cluster, archive: &Storage) -> String {
     }
     add_import(archive);
     at
-}
-
-/// Gives the copy `second` two findings after `now`, one per pass, and harms each object of their backup.
-fn assert_findings_outlast_harm(archive: &Storage, second: &Storage, now: Ts) {
-    let findings = [now, now.next().next()]
-        .map(|from| Finding::new(FindingKind::Unmonitored, (from, from.next()), ""));
-    for finding in &findings {
-        change_catalog(second, |catalog| catalog.put_finding(finding));
-        copy(&archive.url(), &second.url()).json();
-    }
-
-    let runtime = tokio::runtime::Runtime::new().unwrap();
-    for (object, path) in FINDINGS_OF_COPY {
-        assert!(second.dir().join(path).exists(), "{object}");
-
-        for harm in HARMS {
-            let harmed = image_of(second);
-            harm.inflict(&harmed.dir().join(path));
-            copy(&archive.url(), &harmed.url()).json();
-
-            fs::remove_dir_all(harmed.dir().join(CATALOG_DIR)).unwrap();
-            let storage = pitr_storage::open_url(&harmed.url()).unwrap();
-            let opened = runtime.block_on(catalog::open(&storage)).unwrap();
-            let recovered = opened.catalog().findings();
-            assert!(
-                findings.iter().all(|finding| recovered.contains(finding)),
-                "{object} of the copy, {harm:?}: {recovered:?}"
-            );
-        }
-    }
 }
 
 /// Gives an image of the archive a long-term state of `at`, and harms each object of its index, and its record.
@@ -337,8 +298,7 @@ fn every_stored_object_is_in_the_table_or_an_exception() {
                 .map_or(object == *name, |(prefix, _)| object.starts_with(prefix))
         });
         let is_exception = EXCEPTIONS.iter().any(|(object, _)| object == name);
-        let mut of_copy = OBJECTS_OF_COPY.iter().chain(&FINDINGS_OF_COPY);
-        let is_of_copy = of_copy.any(|(object, _)| object == name);
+        let is_of_copy = OBJECTS_OF_COPY.iter().any(|(object, _)| object == name);
         assert!(
             is_in_table || is_of_copy || is_exception,
             "add `{name}` to `OBJECTS`"
@@ -414,7 +374,6 @@ fn no_small_object_stops_a_reader_or_the_log() {
         }
     }
 
-    assert_findings_outlast_harm(&archive, &second, client.now());
     assert_state_outlasts_harm(&archive, &at, &expected);
 
     // All at once, except for one of the two copies of the catalog.

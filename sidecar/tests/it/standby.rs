@@ -497,10 +497,13 @@ fn without_the_archive_an_open_step_is_undone_and_a_paused_follower_writes_nothi
     // What a follower of `f2dccb1b` leaves that is killed in the middle of a step.
     let (keys, key) = (Keys::of(&sites.standby), pitr_standby::state::KEY);
     let mut state: Value = serde_json::from_slice(&keys.get(key).unwrap()).unwrap();
+    let since = state["log"]["start"].clone();
     state
         .as_object_mut()
         .unwrap()
         .retain(|field, _| field != "role" && field != "data");
+    state["version"] = json!(1);
+    state["position"] = json!({"at": position.get(), "since": since, "take_overs": 0});
     state["step"] = json!({"kind": "changes", "to": later.get(), "take_overs": 0});
     Client::of(&sites.standby)
         .ask(async |pd| {

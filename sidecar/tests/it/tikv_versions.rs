@@ -1,6 +1,6 @@
 //! Versions of TiKV that can abort while their changes are tailed.
 
-use pitr_format::catalog::{ADDITIONS, CATALOG_DIR};
+use pitr_format::catalog::{CATALOG_DIR, MARKER};
 use pitr_format::object_name::{BACKUP_META, START_PROBE};
 
 use crate::bucket::Bucket;
@@ -48,7 +48,7 @@ fn a_sidecar_begins_no_task_of_another_tool_on_a_tikv_that_can_abort() {
     let fields = [std::fs::read(&head).unwrap(), b"\x5A\x02BR".to_vec()];
     std::fs::write(head, fields.concat()).unwrap();
     std::fs::remove_dir_all(archive.dir().join(CATALOG_DIR)).unwrap();
-    std::fs::remove_file(archive.dir().join(ADDITIONS)).unwrap();
+    std::fs::remove_file(archive.dir().join(MARKER)).unwrap();
     std::fs::remove_file(archive.dir().join(START_PROBE)).unwrap();
     let client = Client::of(&cluster);
     client.write(&load(1));

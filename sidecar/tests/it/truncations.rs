@@ -9,6 +9,7 @@ use pitr_lifecycle::{Step, World};
 
 use crate::command::tikv_pitr;
 use crate::modelled::{CATALOG, Modelled, flip_bit};
+use crate::small_objects::change_catalog;
 use crate::system::{Storage, copy_dir};
 
 const SAFEPOINT: &str = "v1_stream_trancate_safepoint.txt";
@@ -180,7 +181,6 @@ fn a_lost_catalog_leaves_the_log_unproven_and_pinned_until_the_user_releases_it(
     let (archive, early) = with_two_snapshots();
     let at = early.to_string();
     archive.run(&["keep", "audit", "--at", &at]).json();
-    fs::remove_dir_all(archive.path("tikv-pitr/holds")).unwrap();
     fs::remove_dir_all(archive.path(CATALOG)).unwrap();
 
     // Before and after the catalog is rebuilt.
@@ -209,8 +209,7 @@ fn the_archive_does_not_begin_at_a_snapshot_that_was_taken_during_a_restore() {
         ranges: vec![prefix_range(b"w")],
         restore: "running".to_owned(),
     };
-    fs::create_dir_all(archive.path("tikv-pitr/ingested")).unwrap();
-    fs::write(archive.path(&open.path()), open.encode()).unwrap();
+    change_catalog(&archive.storage, |catalog| catalog.put_gap(&open));
     keep_daily(&archive, "1");
     archive.assert_restores(early);
 }

@@ -71,15 +71,11 @@ class ReleasedStandby(unittest.TestCase):
         self.assertEqual(self.digest(), self.sidecar.cluster.scan_digest(at))
         return at
 
-    def test_both_versions_take_turns_after_an_open_step(self) -> None:
+    def test_an_open_step_is_completed_by_the_follower(self) -> None:
         self.kill_in_step("follow")
         self.standby.follow()
         self.standby.wait_for(self.end)
-        self.standby.kill_follower()
-        self.source.begin().put_together([b"new"], [b"1"])
-        self.start_released("follow")
-        self.standby.wait_for(last := self.source.now())
-        self.assertGreaterEqual(self.promote(), last)
+        self.assertGreaterEqual(self.promote(), self.end)
         self.assertEqual(self.standby.follower.wait(60), 0)
 
     def test_an_open_step_is_completed_by_the_promotion(self) -> None:

@@ -1,4 +1,4 @@
-"""A released `serve` and the current one run at the same time under load, and hand the coordination to each other."""
+"""A released `serve` and the current one run at the same time under load, until the current one migrates the archive."""
 
 import concurrent.futures
 import json
@@ -16,7 +16,7 @@ from harness.import_client import encode_key
 from harness.parts import Cluster
 from harness.polling import commit, read_all
 from harness.ports import free_port
-from harness.releases import KEY_PREFIX, archived_checkpoint, log_start_flags, scan
+from harness.releases import KEY_PREFIX, archived_checkpoint, scan
 from harness.txn_client import TxnClient
 from harness.workplace import START_SECONDS, TARGET, Workplace, wait_until
 from interop.launchers.fleet import http
@@ -96,15 +96,12 @@ class WithBothVersions(unittest.TestCase):
         self.url = f"local://{self.archive}"
         self.running: list[Serve] = []
 
-        commands = self.place.run(self.released, "--help")
-        # 0.1.0a stands only in the election of TiDB's advancer, so the current version leads its own one at once.
-        self.shares_election = "gaps" in commands
-        self.released_takes_storage = "standby" in commands
+        if any(version in self.place.run(self.released, "--version") for version in ("0.1.", "0.2.")):
+            self.skipTest("a rolling upgrade needs 0.3.0 or later")
 
     def start_log(self, pd: str, *flags: str) -> None:
         self.pd, self.client = pd, TxnClient(pd)
-        ranges = log_start_flags(self.place, self.released)
-        self.place.run(self.released, "log", "start", "-u", pd, "--task-name", "demo", "-s", self.url, *ranges, *flags)
+        self.place.run(self.released, "log", "start", "-u", pd, "--task-name", "demo", "-s", self.url, *flags)
 
     def start_load(self) -> None:
         self.load = Load(self.pd)
@@ -112,7 +109,7 @@ class WithBothVersions(unittest.TestCase):
 
     def start(self, program: str, settings: str) -> Serve:
         """Returns once the process has its place in the election."""
-        flags = ("-s", self.url, "--retention", "7d") if program == CURRENT or self.released_takes_storage else ()
+        flags = "-s", self.url, "--retention", "7d"
         serve = Serve(self.place, program, f'pd-endpoints = ["{self.pd}"]\n{settings}', flags)
         self.running.append(serve)
         self.wait(f"{serve.log} stands for election", lambda: serve.election().get("leader"))
@@ -151,17 +148,12 @@ class WithBothVersions(unittest.TestCase):
         self.wait(f"{serve.log} leads", lambda: serve.election().get("leads"))
         self.assert_checkpoint_advances()
 
-    def assert_leaves_jobs_to(self, released: Serve, current: Serve) -> None:
-        """A current process behind a released coordinator must not run the same jobs, although releases before 0.3.0 take no lock."""
-        self.wait("the current process announces its settings", lambda: read_folder(self.client, "/tikv-pitr/v1/precedence"))
-        if not self.shares_election:
-            self.assert_checkpoint_advances()
-            return
+    def is_migrated(self) -> bool:
+        return (self.archive / "tikv-pitr/catalog/current").read_bytes().startswith(b"tikv-pitr catalog 2\n")
 
-        self.assert_leads(released)
-        self.assertFalse(current.election()["leads"])
-        self.assertLessEqual(set(read_folder(self.client, JOB_LOCKS).values()), {released.page().get("daemon", "").encode()})
-        self.assertNotIn(JOBS_STARTED, current.log.read_text())
+    def assert_waits_with_migration(self, coordinator: Serve) -> None:
+        self.assert_leads(coordinator)
+        self.assertFalse(self.is_migrated())
 
     def assert_runs_jobs(self, current: Serve) -> None:
         def has_succeeded() -> bool:
@@ -195,7 +187,7 @@ class WithBothVersions(unittest.TestCase):
 
 
 class RollingSidecars(WithBothVersions):
-    def test_an_upgrade_and_a_downgrade_of_one_store_at_a_time_lose_nothing(self) -> None:
+    def test_an_upgrade_of_one_store_at_a_time_loses_nothing(self) -> None:
         stores = self.start_two_stores()
         left_settings, right_settings = (f'store-id = {store}\n[log-backup]\nmax-flush-interval = "2s"\n' for store in stores)
         self.start_load()
@@ -205,21 +197,17 @@ class RollingSidecars(WithBothVersions):
 
         self.stop(right)
         right = self.start(CURRENT, right_settings)
-        self.assert_leaves_jobs_to(left, right)
+        self.assert_waits_with_migration(left)
+
+        # The released sidecar now works under the current coordinator.
+        self.stop(left)
+        left = self.start(self.released, left_settings)
+        self.assert_waits_with_migration(right)
 
         self.stop(left)
-        left = self.start(CURRENT, left_settings)
+        self.start(CURRENT, left_settings)
         self.assert_runs_jobs(right)
-
-        self.stop(right)
-        right = self.start(self.released, right_settings)
-        self.assert_runs_jobs(left)
-
-        # The released version now coordinates an archive that the current one has changed.
-        self.stop(left)
-        left = self.start(CURRENT, left_settings)
-        self.assert_leaves_jobs_to(right, left)
-
+        self.wait("the migration", self.is_migrated)
         self.assert_restores_the_load()
 
     def start_two_stores(self) -> list[int]:
@@ -229,7 +217,6 @@ class RollingSidecars(WithBothVersions):
         self.place.spawn("source", Cluster.program, "--data-dir", self.place.path("source"), "--stores", 2, *addresses)
         log = self.place.path("source.log")
         wait_until(f"the playground serves; see {log}", START_SECONDS, lambda: '"admin_addr"' in log.read_text())
-        # Before the split: the first release cannot start a log whose keys span two regions.
         self.start_log(pd)
         client = TxnClient(pd)
         stores = [store["id"] for store in json.loads(http(f"http://{admin}/stores"))]
@@ -250,7 +237,7 @@ class RollingSidecars(WithBothVersions):
 
 
 class RollingCoordinators(WithBothVersions):
-    def test_the_log_of_tikv_passes_from_the_released_coordinator_to_the_current_one_and_back(self) -> None:
+    def test_the_log_of_tikv_passes_from_the_released_coordinator_to_the_current_one(self) -> None:
         server(), program("pd")
         deployment = Deployment(self.place)
         self.addCleanup(deployment.stop)
@@ -261,17 +248,11 @@ class RollingCoordinators(WithBothVersions):
         self.assert_leads(released)
 
         current = self.start(CURRENT, settings)
-        self.assert_leaves_jobs_to(released, current)
+        self.assert_waits_with_migration(released)
 
         self.stop(released)
         self.assert_runs_jobs(current)
-
-        released = self.start(self.released, settings)
-        self.assert_runs_jobs(current)
-
-        self.stop(current)
-        self.assert_leads(released)
-
+        self.wait("the migration", self.is_migrated)
         self.assert_restores_the_load()
 
 

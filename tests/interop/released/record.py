@@ -7,16 +7,18 @@ import json
 import os
 import pathlib
 import shutil
+import signal
 import socket
 import tempfile
 
+from harness.etcd import read_folder
 from harness.import_client import new
 from harness.months import CHANGING, Months, new_key
 from harness.parts import Cluster, Sidecar
 from harness.polling import commit
-from harness.releases import KEY_PREFIX, RECORDINGS, RELEASES, RELEASES_WITH_STATES, archived_checkpoint, digest, log_start_flags
+from harness.releases import KEY_PREFIX, RECORDINGS, RELEASES, RELEASES_WITH_STANDBY, RELEASES_WITH_STATES, STANDBY_KEYS, archived_checkpoint, digest, log_start_flags
 from harness.txn_client import TxnClient
-from harness.workplace import ROOT, START_SECONDS, Failure, Workplace, say, wait_until
+from harness.workplace import ROOT, START_SECONDS, Failure, Workplace, end, say, wait_until
 
 # Archives may record their URL, and TMPDIR may name a user.
 NEUTRAL_FOLDER = "/tmp"
@@ -38,6 +40,7 @@ class Recorder:
         self.written: Changes = {}
         # By TSO: what the client had written until then.
         self.expected: dict[int, dict[str, str]] = {}
+        self.standby: dict[str, object] = {}
 
     def record(self) -> None:
         self.start_log()
@@ -53,6 +56,8 @@ class Recorder:
         self.write({"updated": "2", "recreated": None, "added": "2", "added-long": LONG_VALUE[::-1]})
         second = self.add_point()
         self.wait_archived(second)
+        if self.release in RELEASES_WITH_STANDBY:
+            self.follow_until(second)
 
         self.write({"updated": "3", "deleted": None, "recreated": "3", "long": "now short"})
         self.write({"updated": LONG_VALUE, "added": None})
@@ -90,6 +95,20 @@ class Recorder:
             self.start_log("--with-base")
         self.require("bases/*/backupmeta")
 
+    def follow_until(self, at: int) -> None:
+        """Leaves a standby, and its pin in the archive. The source writes nothing meanwhile, so it has the data of `at`."""
+        pd = Cluster(self.place, "standby").start().pd
+        follower = self.place.spawn("follower", self.program, "standby", "follow", "-u", pd, "-s", self.url)
+
+        def position() -> int:
+            status = json.loads(self.place.run(self.program, "standby", "status", "-u", pd, "--json", ends=(0, 10, 20, 21)) or "{}")
+            return int((status.get("position") or {}).get("tso", 0))
+
+        wait_until("the standby has the data", START_SECONDS, lambda: position() >= at and any(self.archive.glob("tikv-pitr/holds/standby-*")))
+        end(follower, signal.SIGTERM)
+        keys = {key: value.decode() for key, value in read_folder(TxnClient(pd), STANDBY_KEYS).items()}
+        self.standby = {"position": position(), "pd_keys": keys}
+
     def require(self, pattern: str) -> None:
         if not any(self.archive.glob(pattern)):
             raise Failure(f"{self.release} has not written {pattern} in {self.archive}")
@@ -108,6 +127,8 @@ class Recorder:
 
     def save(self) -> None:
         save(RECORDINGS / self.release, [self.archive], self.expected, self.program)
+        if self.standby:
+            (RECORDINGS / self.release / "standby.json").write_text(json.dumps(self.standby, indent=2) + "\n")
 
 
 def record_states(place: Workplace, program: str, release: str) -> None:

@@ -1,9 +1,5 @@
 """Commands about the present, on a real tikv-server that writes its own log at the default interval."""
 
-import re
-import shlex
-import shutil
-import subprocess
 import time
 
 from harness.polling import commit
@@ -28,20 +24,3 @@ class Present(WithTikv):
             self.place.tikv_pitr(*command.split(), "-u", cluster.pd, *archive)
             say(f"`{command}` took {time.monotonic() - began:.1f} s")
             self.assertEqual(len(self.place.tikv_pitr("scan", "--at", at, *archive, "--json").splitlines()), count)
-
-    def test_the_command_that_check_prints_shortens_the_interval_of_an_older_archive(self) -> None:
-        cluster = TikvCluster(self.place, "source", own_log_backup=True)
-        cluster.tikv.use_default_flush_interval()
-        flags = "-u", cluster.start().pd, "-s", self.archive("archive")
-        self.place.tikv_pitr("log", "start", "--task-name", "old", *flags)
-        # As after `br log start`.
-        shutil.rmtree(self.place.path("archive/tikv-pitr/catalog"))
-        self.place.path("archive/tikv-pitr/catalog-additions").unlink()
-        self.place.spawn("serve", TARGET / "tikv-pitr", "serve", *flags, "--status-addr", "127.0.0.1:0", "--set=log-backup.max-flush-interval=10s")
-
-        def check() -> str:
-            return subprocess.run([TARGET / "tikv-pitr", "check", "-u", cluster.pd], capture_output=True, text=True).stdout
-
-        command = wait_until("the warning", START_SECONDS, lambda: re.search("`(curl .*)`", check()))[1]
-        self.place.run(*shlex.split(command))
-        self.assertRegex(check(), "OK +flush interval +TiKV flushes every 10s")

@@ -4,11 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::LocalBoxFuture;
+use pitr_archive::catalog::migrate;
 use pitr_archive::sorted::StoreMetas;
 use pitr_archive::sorted::pace::Limits;
 use pitr_failure::Failure;
 use pitr_format::lock::TRUNCATING;
-use pitr_format::object_name::{HOLDS_DIR, ROOT_DIR, checkpoint_path};
+use pitr_format::object_name::{ROOT_DIR, checkpoint_path};
 use pitr_format::sorted_part::SORTED_DIR;
 use pitr_format::{Ts, checkpoint_ts};
 use pitr_foundation::time::lag;
@@ -89,9 +90,9 @@ impl World {
         let has_reason = match command {
             Command::MakeBase(Time::End) | Command::DeriveJob => cannot_derive(latest),
             Command::MakeBase(_) => cannot_derive(at),
-            Command::Keep(name, _) => quality(at) == Quality::Refused || self.has_pin_object(name),
+            Command::Keep(name, _) => quality(at) == Quality::Refused || self.has_pin(name),
             Command::KeepOnly(..) => quality(at) > Quality::Exact,
-            Command::Release(name) => !self.has_pin_object(name),
+            Command::Release(name) => !self.has_pin(name),
             Command::TruncateUntil(_) => at > self.checkpoint,
             Command::VerifyData | Command::VerifyJob => {
                 oracle.bases.is_empty()
@@ -164,18 +165,6 @@ impl World {
         }
         self.check_promises(before, promised_from, self.checkpoint)
             .await
-    }
-
-    pub(crate) fn keep_as_released(&mut self, name: u8, time: Time) {
-        let (name, at) = (format!("released{name}"), self.resolve(time));
-        if !self.model.holds.contains_key(&name) {
-            let text = json!({"at": at.get(), "made": at.get()}).to_string();
-            self.storage
-                .contents()
-                .set(&format!("{HOLDS_DIR}{name}.json"), text.into());
-            self.model.holds.insert(name, at);
-            self.is_ahead_of_catalog = true;
-        }
     }
 
     /// With every object back, `verify data`, a new snapshot and a truncation must lead to an archive that restores the present.
@@ -291,7 +280,10 @@ impl World {
                     let mut contents = self.storage.contents();
                     contents.once_harmed = contents.harmed.keys().cloned().collect();
                 }
-                Command::Upkeep => self.host().run(Index::default()).await?,
+                Command::Upkeep => {
+                    migrate(storage.as_ref(), &*pitr_archive::Env::default().clock).await?;
+                    self.host().run(Index::default()).await?
+                }
                 Command::SortJob => {
                     *promised_from = Some(Ts::ZERO);
                     let flushes = Flushes::of_store(Arc::new(StoreMetas::new(1)));
@@ -357,11 +349,11 @@ impl World {
         Ok(())
     }
 
-    fn has_pin_object(&self, name: u8) -> bool {
+    fn has_pin(&self, name: u8) -> bool {
         self.storage
             .contents()
-            .objects
-            .contains_key(&format!("{HOLDS_DIR}hold{name}.json"))
+            .pins()
+            .contains(&format!("hold{name}"))
     }
 
     /// Allows a truncation up to `time`, as far as no pin prevents it. Returns the first time that must stay.

@@ -1,7 +1,6 @@
 //! The restores that each damaged object may affect. An object of a kind that is not named here must affect none.
 
 use pitr_format::Ts;
-use pitr_format::ingested::INGESTED_DIR;
 use pitr_format::key_ring::KEYS_DIR;
 use pitr_format::object_name::{
     BACKUP_META, CHECKPOINT_DIR, REFERRING_SNAPSHOTS_DIR, SNAPSHOT_HEAD, START_PROBE,
@@ -115,7 +114,6 @@ impl World {
                 faults.affects_everything |= [
                     BACKUP_META,
                     CHECKPOINT_DIR,
-                    INGESTED_DIR,
                     KEYS_DIR,
                     START_PROBE,
                     TRUNCATE_SAFEPOINT,

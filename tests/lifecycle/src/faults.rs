@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use pitr_format::catalog::{ADDITIONS, CATALOG_DIR};
+use pitr_format::catalog::CATALOG_DIR;
 use pitr_format::meta_index::key_section::Directory;
 use pitr_format::object_name::{LOG_SUFFIX, META_INDEX_DIR, checkpoint_path};
 use pitr_timeline::catalog;
@@ -43,13 +43,6 @@ impl World {
         let path = paths[usize::from(object) % paths.len()].clone();
         drop(contents);
         self.harm(&path, harm, place);
-    }
-
-    /// Its only reader is a version that finds the catalog written by a released one.
-    pub(crate) fn damage_additions(&mut self, harm: Harm) {
-        if self.storage.contents().objects.contains_key(ADDITIONS) {
-            self.harm(ADDITIONS, harm, 40);
-        }
     }
 
     pub(crate) fn harm(&mut self, path: &str, harm: Harm, place: u16) {

@@ -235,7 +235,7 @@ fn blind_episode(rng: &mut StdRng) -> Vec<Step> {
             [
                 Step::Snapshot,
                 Step::Gaps,
-                Step::ReleasedCoordinator,
+                Step::StoreAsFormat1,
                 truncation,
                 derivation,
             ],
@@ -251,14 +251,13 @@ fn blind_episode(rng: &mut StdRng) -> Vec<Step> {
     steps
 }
 
-/// Audits, a finding that a released version drops from the catalog, and a loss that only the check of the latest state can report.
+/// Audits, a finding that is migrated, and a loss that only the check of the latest state can report.
 fn add_detectors(rng: &mut StdRng, steps: &mut Vec<Step>) {
     steps.insert(rng.random_range(0..=steps.len()), Step::AuditJob);
     if rng.random() {
-        steps.extend([Step::FindDifference, Step::ReleasedCoordinator]);
+        steps.extend([Step::FindDifference, Step::StoreAsFormat1]);
         if rng.random() {
-            let harm = pick(rng, [Harm::Lost, Harm::Cut, Harm::Changed, Harm::Outdated]);
-            steps.push(Step::DamageAdditions(harm));
+            steps.push(Step::Interrupt(Command::Upkeep, rng.random_range(0..6)));
         }
         steps.push(Step::Read(Reader::Restore, Time::End));
     }
@@ -614,7 +613,7 @@ fn any(rng: &mut StdRng) -> Step {
         20..44 => Step::Run(command(rng)),
         44..52 => Step::Interrupt(command(rng), rng.random_range(0..16)),
         52..55 => Step::RunWithLag(command(rng)),
-        55..57 => Step::ReleasedKeep(rng.random_range(0..2), time(rng)),
+        55..57 => Step::StoreAsFormat1,
         57..61 => Step::Gaps,
         61..63 => Step::Read(Reader::Library, time(rng)),
         63..66 => Step::Read(Reader::Restore, time(rng)),

@@ -11,7 +11,7 @@ use pitr_format::claim::{self, Claim};
 use pitr_format::key_version::KeyVersion;
 use pitr_foundation::cluster::Cluster;
 use pitr_foundation::time;
-use pitr_jobs::{Audit, ByNeed, Rotation, Routine};
+use pitr_jobs::{Audit, Rotation, Routine};
 use pitr_playground::{Playground, PlaygroundConfig};
 use pitr_timeline::catalog;
 use tokio::task::spawn_blocking;
@@ -100,7 +100,7 @@ impl World {
         catalog::record(&archive, |catalog| catalog.upkeep.round = round.clone()).await?;
 
         let routine = Routine {
-            by_need: ByNeed::Always,
+            by_need: true,
             verify_interval: Duration::from_millis(DAY_MS),
             is_verify_default: true,
             ..Routine::default()

@@ -344,10 +344,8 @@ pub enum Step {
     WithdrawBlindness,
     /// The job that looks for gaps, between two checks of the whole archive. Then the latest time that `status` offers is restored.
     LatestCheckJob,
-    /// A released version writes the catalog, without the members that it does not know.
-    ReleasedCoordinator,
-    /// The object with the copy of those members is harmed.
-    DamageAdditions(Harm),
+    /// The archive is stored in format 1, until a command migrates it.
+    StoreAsFormat1,
     /// The newest log file is lost.
     LoseLogFile,
     /// An upgraded sidecar records that the log lacks a key that begins with `r`.
@@ -374,8 +372,6 @@ pub enum Step {
     Interrupt(Command, u8),
     /// A command runs while listings lack the objects of the last steps.
     RunWithLag(Command),
-    /// `keep` of a released version, which writes only an object.
-    ReleasedKeep(u8, Time),
     /// A client changes files.
     ChangeVolume(FileWork),
     /// The archive is searched for what has happened to them.

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use async_trait::async_trait;
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
-use pitr_format::catalog::{self, CATALOG_DIR, CURRENT};
+use pitr_format::catalog::{self, CATALOG_DIR, CURRENT, Catalog};
 use pitr_format::claim::CLAIM_DIR;
 use pitr_format::object_name::{META_DIR, MetaName};
 use pitr_storage::{
@@ -116,9 +116,9 @@ impl Contents {
         Some(path.clone())
     }
 
-    /// Commits the next generation of an intact catalog as a released version does, without the members that it does not know.
-    pub fn rewrite_catalog_as_released(&mut self) {
-        let Some((header, mut document)) = self.catalog() else {
+    /// Stores an intact catalog as format 1 does, with its pins and findings beside it too.
+    pub fn store_as_format_1(&mut self) {
+        let Some(mut document) = self.catalog() else {
             return;
         };
         let generation = document["generation"].as_u64().unwrap() + 1;
@@ -128,31 +128,43 @@ impl Contents {
         }
 
         document["generation"] = generation.into();
-        let members = document.as_object_mut().unwrap();
-        members.retain(|name, _| !["findings", "audit", "claim", "heads"].contains(&name.as_str()));
-
-        let mut bytes = [&header[..], document.to_string().as_bytes()].concat();
-        bytes.extend(Sha256::digest(&bytes));
-        for path in [&catalog::path(generation), CURRENT] {
-            self.set(path, bytes.clone().into());
+        for path in [
+            &catalog::path(generation),
+            CURRENT,
+            "tikv-pitr/catalog-additions",
+        ] {
+            self.set(path, sealed_as_format_1(&document));
         }
+        for pin in document["holds"].as_array().unwrap() {
+            let path = format!("tikv-pitr/holds/{}.json", pin["name"].as_str().unwrap());
+            self.set(&path, pin.to_string().into());
+        }
+        self.objects.remove(catalog::MARKER);
+        self.harmed.remove(catalog::MARKER);
     }
 
-    /// Whether a released version was the last to write the catalog.
-    pub fn has_catalog_of_released(&self) -> bool {
-        self.catalog()
-            .is_some_and(|(_, document)| document.get("findings").is_none())
+    /// The names of the pins in the newest intact generation of the catalog.
+    pub fn pins(&self) -> Vec<String> {
+        let copies = self
+            .objects
+            .iter()
+            .filter(|(path, _)| path.starts_with(CATALOG_DIR));
+        let intact = copies.filter_map(|(_, object)| Catalog::decode(&object.bytes).ok());
+        let newest = intact
+            .max_by_key(|catalog| catalog.generation)
+            .unwrap_or_default();
+        newest.holds.into_iter().map(|pin| pin.name).collect()
     }
 
-    /// The header and the document of the catalog, unless it is missing or harmed.
-    fn catalog(&self) -> Option<(Bytes, Value)> {
+    /// The document of the catalog, unless it is missing or harmed.
+    fn catalog(&self) -> Option<Value> {
         if self.harmed.keys().any(|path| path.starts_with(CATALOG_DIR)) {
             return None;
         }
         let stored = &self.objects.get(CURRENT)?.bytes;
         let start = stored.iter().position(|byte| *byte == b'{')?;
         let text = &stored[start..stored.len() - Sha256::output_size()];
-        Some((stored.slice(..start), serde_json::from_slice(text).unwrap()))
+        Some(serde_json::from_slice(text).unwrap())
     }
 
     fn record_state(&mut self) {
@@ -183,6 +195,13 @@ impl Contents {
             self.objects.get_mut(&path).unwrap().older = None;
         }
     }
+}
+
+/// Returns a catalog of format 1 with this content.
+pub fn sealed_as_format_1(document: &Value) -> Bytes {
+    let mut bytes = format!("tikv-pitr catalog 1\n{document}").into_bytes();
+    bytes.extend(Sha256::digest(&bytes));
+    bytes.into()
 }
 
 /// Whether an object among the metas has a name that no writer uses.
@@ -280,7 +299,7 @@ impl ModelStorage {
         if is_new && !contents.ignores_conditions && contents.objects.contains_key(path) {
             return Err(self.error(StorageErrorKind::AlreadyExists, "write", path));
         }
-        let is_of_catalog = path.starts_with(CATALOG_DIR) || path == catalog::ADDITIONS;
+        let is_of_catalog = path.starts_with(CATALOG_DIR) || path == catalog::MARKER;
         if !(contents.drops_catalog && is_of_catalog) {
             contents.set(path, data.collect().unwrap());
             if let Some(right) = contents.harmed.remove(path) {

@@ -11,7 +11,7 @@ use std::time::Duration;
 use futures::future::LocalBoxFuture;
 use pitr_encryption::{Keys, rotation};
 use pitr_failure::Failure;
-use pitr_format::catalog::{ADDITIONS, CATALOG_DIR};
+use pitr_format::catalog::{CATALOG_DIR, MARKER};
 use pitr_format::start_probe::StartProbe;
 use pitr_format::{Ts, claim};
 use pitr_foundation::ranges;
@@ -219,7 +219,7 @@ impl World {
         if setup.is_begun_by_released || contents.drops_catalog {
             contents
                 .objects
-                .retain(|path, _| !path.starts_with(CATALOG_DIR) && path != ADDITIONS);
+                .retain(|path, _| !path.starts_with(CATALOG_DIR) && path != MARKER);
         }
         drop(contents);
         world
@@ -402,7 +402,6 @@ impl World {
                 return Box::pin(self.interrupt_command(command, changes)).await;
             }
             Step::RunWithLag(command) => return Box::pin(self.run_command_with_lag(command)).await,
-            Step::ReleasedKeep(name, time) => self.keep_as_released(name, time),
             Step::ChangeVolume(work) => self.change_volume(work),
             Step::ReadVolume(query) => return Box::pin(self.read_volume(query)).await.map(drop),
             Step::ChangeTable(work) => self.change_table(work),
@@ -453,9 +452,8 @@ impl World {
                 return Box::pin(self.end_blindness(step == Step::EndBlindness)).await;
             }
             Step::LatestCheckJob => return Box::pin(self.run_latest_check_job()).await,
-            Step::ReleasedCoordinator => self.storage.contents().rewrite_catalog_as_released(),
+            Step::StoreAsFormat1 => self.storage.contents().store_as_format_1(),
             Step::LoseLogFile => Box::pin(self.lose_log_file()).await,
-            Step::DamageAdditions(harm) => self.damage_additions(harm),
             Step::FindUncapturedKey => Box::pin(self.find_uncaptured_key()).await,
             Step::FindDifference => return Box::pin(self.find_difference()).await,
             Step::SaveDisks => self.save_disks(),

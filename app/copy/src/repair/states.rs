@@ -71,7 +71,7 @@ pub(super) async fn repair(
         let inherit = |index: &mut Index| {
             for other in &offered {
                 if let Some(own) = index.state_mut(&other.folder) {
-                    own.inherit(other.defects());
+                    own.inherit(other.inherited.clone());
                 }
             }
             Ok(())

@@ -26,7 +26,7 @@ use pitr_cluster::tasks::Task;
 use pitr_foundation::Source;
 use pitr_foundation::juicefs::MetadataUrls;
 use pitr_foundation::time::Schedule;
-use pitr_jobs::{ByNeed, Routine};
+use pitr_jobs::Routine;
 use pitr_operations::log::flush_pace::DEFAULT_FLUSH_SECONDS;
 use pitr_operations::preflight::Exception;
 use pitr_operations::retention::period::MIN_PERIOD;
@@ -151,8 +151,7 @@ pub struct Config {
     pub claim_renewal: Span,
     /// Maximum age of the newest snapshot of each task; the coordinator then takes a new one. 0s: only to replace a snapshot that can no
     /// longer be used. `auto`: when the log has reached a fifth of the data, but at most seven times in `retention`, and at least once in
-    /// `retention` or in 7 days. For the task in `storage.url`, the default without `snapshot-schedule` is `auto`; if BR or a version up to
-    /// 0.3.0 began the archive, it is a seventh of `retention`, at most 7 days.
+    /// `retention` or in 7 days. For the task in `storage.url`, the default without `snapshot-schedule` is `auto`.
     pub snapshot_interval: Interval,
     /// Bytes a second that each store may write for a snapshot that `serve` takes, for example `64MiB`. Default: no limit. `check` warns
     /// if a snapshot would outlast the GC history.
@@ -307,7 +306,7 @@ pub struct StorageConfig {
 pub struct LogBackupConfig {
     /// Maximum time between two flushes; at least 1s. A shorter interval loses less data with the cluster, and writes more objects. `auto`:
     /// between 5s and 3m, by the number of stores and `retention`. If this is set neither here nor in TiKV, `auto` applies to the task in
-    /// `storage.url`, unless BR or a version up to 0.3.0 began its archive. `check` warns if TiKV's own log does not follow it.
+    /// `storage.url`. `check` warns if TiKV's own log does not follow it.
     pub max_flush_interval: Interval,
     /// Amount of buffered changes that starts an early flush, and the maximum size of a log file before compression; at least 64KiB. Memory
     /// use grows with it.
@@ -560,13 +559,8 @@ impl Config {
 
     /// The settings that concern several jobs of a task. `retention` is the period that applies to it.
     pub fn routine_of(&self, task: &Task, retention: Option<Duration>) -> Routine {
-        let by_need = match self.snapshot_interval {
-            Interval::Auto => ByNeed::Always,
-            Interval::Fixed(_) if self.derived.snapshots && self.protects(task) => {
-                ByNeed::InNewArchives
-            }
-            Interval::Fixed(_) => ByNeed::Never,
-        };
+        let is_default = self.derived.snapshots && self.protects(task);
+        let by_need = is_default || matches!(self.snapshot_interval, Interval::Auto);
         Routine {
             by_need,
             snapshot_interval: self.snapshot_interval_of(task),
@@ -957,19 +951,11 @@ mod tests {
     fn only_the_default_and_auto_let_snapshots_follow_the_need() {
         let (own, other) = (task_at("s3://bucket/prod"), task_at("s3://bucket/prod2"));
         for (lines, of_own, of_other) in [
-            ("", ByNeed::InNewArchives, ByNeed::Never),
-            (
-                "snapshot-interval = \"auto\"",
-                ByNeed::Always,
-                ByNeed::Always,
-            ),
-            ("snapshot-interval = \"1d\"", ByNeed::Never, ByNeed::Never),
-            ("snapshot-interval = \"0s\"", ByNeed::Never, ByNeed::Never),
-            (
-                "snapshot-schedule = \"0 3 * * *\"",
-                ByNeed::Never,
-                ByNeed::Never,
-            ),
+            ("", true, false),
+            ("snapshot-interval = \"auto\"", true, true),
+            ("snapshot-interval = \"1d\"", false, false),
+            ("snapshot-interval = \"0s\"", false, false),
+            ("snapshot-schedule = \"0 3 * * *\"", false, false),
         ] {
             let config = protecting(lines).unwrap();
             let found = [&own, &other].map(|task| config.routine_of(task, None).by_need);

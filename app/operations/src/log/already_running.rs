@@ -1,7 +1,7 @@
 //! `log start` for a task that is registered already, as a Kubernetes Job or a configuration tool repeats it: with the same
 //! arguments it succeeds and changes nothing, with others it fails and names what differs. Called by [`super::start`].
 //!
-//! Flags that only matter while a log begins are not compared, such as `--allow-r`.
+//! Flags that only matter while a log begins are not compared, such as `--allow-raw-keys`.
 
 use pitr_cluster::tasks::Task;
 use pitr_failure::{Code, Failure, NextCommand, advice};

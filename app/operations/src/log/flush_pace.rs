@@ -65,8 +65,6 @@ pub struct Writers {
 pub struct Facts {
     /// The setting of `serve`.
     pub setting: Setting,
-    /// Whether a version after 0.3.0 began the archive. Requests cost money, so an upgrade adds none.
-    pub is_new_archive: bool,
     /// Who flushes.
     pub writers: Writers,
     /// The number of stores. One that flushes twice in a round counts twice.
@@ -99,11 +97,9 @@ pub enum FlushLimit {
     ObjectVersions,
     /// The archive or its copy has no retention period, and has grown old.
     NoRetention,
-    /// BR or a version up to 0.3.0 began the archive.
-    OlderArchive,
     /// A TiKV cannot flush on request.
     TikvVersion,
-    /// A later version has chosen the interval.
+    /// Another version has chosen the interval.
     #[serde(other)]
     Unknown,
 }
@@ -139,7 +135,6 @@ impl FlushPace {
         let (wanted, limited_by) = match facts.setting {
             Setting::Fixed(seconds) => (seconds, FlushLimit::Setting),
             Setting::Unset if own != DEFAULT_FLUSH_SECONDS => (own, FlushLimit::Setting),
-            Setting::Unset if !facts.is_new_archive => (own, FlushLimit::OlderArchive),
             Setting::Unset | Setting::Auto => within_budget(facts),
         };
         if wanted >= own {
@@ -153,19 +148,15 @@ impl FlushPace {
             );
         }
 
-        let obstacle = if !facts.writers.takes_requests {
-            FlushLimit::TikvVersion
-        } else if !facts.is_new_archive && facts.setting != Setting::Auto {
-            FlushLimit::OlderArchive
-        } else {
+        if facts.writers.takes_requests {
             return FlushPace {
                 requested: true,
                 ..Self::unrequested(wanted, limited_by)
             };
-        };
+        }
         FlushPace {
             wanted_seconds: Some(wanted),
-            ..Self::unrequested(own, obstacle)
+            ..Self::unrequested(own, FlushLimit::TikvVersion)
         }
     }
 }
@@ -230,9 +221,6 @@ impl fmt::Display for FlushPace {
             FlushLimit::NoRetention => {
                 "; more often with `--retention`, and `--copy-retention` for a copy"
             }
-            FlushLimit::OlderArchive => {
-                "; more often with `log-backup.max-flush-interval = \"auto\"` and `--retention`"
-            }
             FlushLimit::TikvVersion => {
                 let versions = NO_FLUSH_NOW.versions();
                 return write!(
@@ -258,7 +246,6 @@ mod tests {
     fn defaults() -> Facts {
         Facts {
             setting: Setting::Unset,
-            is_new_archive: true,
             writers: Writers {
                 seconds: 180,
                 takes_requests: true,
@@ -370,16 +357,14 @@ mod tests {
     }
 
     #[test]
-    fn explicit_intervals_win_and_an_upgrade_requests_nothing() {
+    fn explicit_intervals_win() {
         use {FlushLimit as Limit, Setting::*};
-        for (setting, is_new_archive, seconds, expected) in [
-            (Fixed(180), true, 180, (180, false, Limit::Setting)),
-            (Fixed(10), true, 180, (10, true, Limit::Setting)),
-            (Fixed(10), false, 180, (180, false, Limit::OlderArchive)),
-            (Unset, true, 600, (600, false, Limit::Setting)),
-            (Unset, true, 180, (5, true, Limit::Minimum)),
-            (Unset, false, 180, (180, false, Limit::OlderArchive)),
-            (Auto, false, 30, (5, true, Limit::Minimum)),
+        for (setting, seconds, expected) in [
+            (Fixed(180), 180, (180, false, Limit::Setting)),
+            (Fixed(10), 180, (10, true, Limit::Setting)),
+            (Unset, 600, (600, false, Limit::Setting)),
+            (Unset, 180, (5, true, Limit::Minimum)),
+            (Auto, 30, (5, true, Limit::Minimum)),
         ] {
             let writers = Writers {
                 seconds,
@@ -387,7 +372,6 @@ mod tests {
             };
             let facts = Facts {
                 setting,
-                is_new_archive,
                 writers,
                 ..defaults()
             };

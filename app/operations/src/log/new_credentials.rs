@@ -8,14 +8,13 @@ use pitr_authority::{AuthorityError, archive_identity};
 use pitr_cluster::tasks::Task;
 use pitr_encryption::{Keys, rotation};
 use pitr_failure::Failure;
-use pitr_format::Ts;
 use pitr_foundation::cluster::Cluster;
 use pitr_foundation::source::Source;
 use pitr_proto::backup::{StorageBackend, StreamBackupTaskInfo};
 use pitr_storage::SharedStorage;
 
 use super::notes::Note;
-use super::start::{Request, Started, hold_gc};
+use super::start::{Request, Started};
 use super::{already_running, require_safe_change};
 use crate::preflight::{Command, Preflight, STABLE_TIKV, hazards, storage_contract};
 
@@ -80,16 +79,6 @@ pub(super) async fn exchange(
     if !keys.is_empty() {
         rotation::enroll(storage, keys).await?;
     }
-    let start_ts = Ts::new(task.info.start_ts);
-    let reached = cluster.tasks.global_checkpoint(&task.name).await?;
-    // Sidecars of older versions take it for another task, and let go of GC for a moment.
-    hold_gc(
-        cluster,
-        &mut Preflight::new(Command::LogStart, Vec::new()),
-        &task.name,
-        reached.unwrap_or(start_ts).max(start_ts),
-    )
-    .await?;
     cluster.tasks.renew(&task, registered).await?;
     notes.push(Note::NewCredentials);
     Ok(already_running::running(task, storage.uri(), notes))

@@ -36,16 +36,15 @@ use pitr_storage::cloud::{
 };
 use pitr_storage::{Location, SharedStorage};
 use pitr_timeline::archive::{self, Found};
-use pitr_timeline::catalog;
 use pitr_timeline::time_gate::Limit;
+use pitr_timeline::{catalog, upgrade};
 
 use super::notes::Note;
 use super::status::{holds_keys, note_of_no_keys};
-use super::uncaptured_keys;
 use super::{already_running, continued_archive, new_archive, new_credentials, plaintext};
 use crate::preflight::{
-    CAPTURED_KEYS, Command, Exception, HARMLESS_RAW_KEYS, KEPT_HISTORY, ONE_WRITER_PER_STORE,
-    Preflight, STABLE_TIKV, SUPPORTED_TIKV,
+    Command, Exception, HARMLESS_RAW_KEYS, KEPT_HISTORY, ONE_WRITER_PER_STORE, Preflight,
+    STABLE_TIKV, SUPPORTED_TIKV,
 };
 use crate::preflight::{hazards, own_log_backup};
 
@@ -250,6 +249,7 @@ pub async fn start(cluster: &Cluster, request: Request) -> Result<Started, Failu
             }
         }
         Found::Nothing { locked } => {
+            Box::pin(upgrade::refuse_older_serve(cluster)).await?;
             let inspection = &mut inspection;
             let begun =
                 new_archive::begin(cluster, &request, storage, inspection, locked, &mut started);
@@ -403,10 +403,6 @@ async fn inspect_source(
         let notes = own_log_backup::check(cluster, stores, &request.ranges, now, preflight).await?;
         return Ok(notes.into_iter().map(Note::Text).collect());
     }
-    preflight.require(
-        &CAPTURED_KEYS,
-        uncaptured_keys::refuse_older_sidecars(cluster, &request.ranges, now).await,
-    )?;
     let alone = own_log_backup::refuse_second_writer(cluster, stores).await;
     preflight.require(&ONE_WRITER_PER_STORE, alone)?;
     Ok(Vec::new())

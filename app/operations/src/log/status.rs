@@ -71,10 +71,6 @@ pub struct TaskReport {
     /// What to say if there are none and some are to be expected.
     #[serde(skip)]
     pub note_of_no_keys: Option<String>,
-    /// The parts of them that are not captured, hex: keys that begin with `r`, while a sidecar of an older version runs.
-    pub unproven_ranges: Vec<String>,
-    /// Whether there are keys in these parts now; null if that could not be seen.
-    pub has_unproven_keys: Option<bool>,
     /// RawKV data that `log start` found in its regions; absent if it found none, or if the task's storage does
     /// not answer here.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -192,13 +188,6 @@ impl TaskReport {
             ]
         })
     }
-
-    /// A line about keys that would not be captured.
-    pub fn note_of_unproven(&self) -> Option<String> {
-        (!self.unproven_ranges.is_empty()).then(|| {
-            "note: sidecars of an older version lose changes to keys that begin with `r`; upgrade all sidecars".to_owned()
-        })
-    }
 }
 
 /// What a store has published.
@@ -278,7 +267,6 @@ pub async fn tasks(
         true => None,
         false => Some(OwnLogs::read(cluster, stores).await?),
     };
-    let omits_r_keys = stores.iter().any(StoreStatus::omits_r_keys);
     let mut described = Vec::new();
     for task in tasks {
         let job_reports = JobReports::read(cluster, &task, stores, &coordinators).await?;
@@ -303,7 +291,6 @@ pub async fn tasks(
             task,
             (stores, snapshot_problem, job_reports),
             (now, safe_point),
-            omits_r_keys,
             clouds,
         ));
     }
@@ -438,7 +425,6 @@ async fn describe(
     task: Task,
     (stores, snapshot_problem, job_reports): (Vec<TaskOnStore>, Option<String>, JobReports),
     (now, safe_point): (Ts, Ts),
-    omits_r_keys: bool,
     clouds: &CloudAccess,
 ) -> Result<TaskReport, Failure> {
     let StateInPd {
@@ -449,15 +435,7 @@ async fn describe(
         lost_history,
     } = StateInPd::read(cluster, &task, safe_point).await?;
     let central = cluster.tasks.global_checkpoint(&task.name).await?;
-    let unproven = if omits_r_keys {
-        ranges::unproven(&task.ranges)
-    } else {
-        Vec::new()
-    };
-    let (has_keys, has_unproven_keys) = tokio::join!(
-        holds_keys(cluster, &task.ranges, now),
-        holds_keys(cluster, &unproven, now),
-    );
+    let has_keys = holds_keys(cluster, &task.ranges, now).await;
     let opened = storage::open_task(&task.info, clouds);
     let (hazards, looked, raw_keys) = tokio::join!(
         hazards_of(cluster, &task),
@@ -494,8 +472,6 @@ async fn describe(
         shown_ranges: ranges::show_all_as_text(&task.ranges),
         has_keys,
         note_of_no_keys: note_of_no_keys(&task.ranges, has_keys),
-        unproven_ranges: unproven.iter().map(ranges::show).collect(),
-        has_unproven_keys,
         raw_keys,
         restorable: facts.window().restorable(),
         archive: facts.state,

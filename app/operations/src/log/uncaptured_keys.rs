@@ -3,10 +3,9 @@
 use std::time::Duration;
 
 use pitr_cluster::tasks::Task;
-use pitr_failure::{Code, Exit, Failure};
+use pitr_failure::{Exit, Failure};
 use pitr_format::{Ts, r_keys};
-use pitr_foundation::cluster::members::{self, StoreStatus};
-use pitr_foundation::cluster::{Cluster, scan};
+use pitr_foundation::cluster::Cluster;
 use pitr_foundation::ranges::{self, RawRange};
 use pitr_foundation::storage;
 use pitr_storage::SharedStorage;
@@ -18,21 +17,6 @@ use crate::snapshot::request::{self, SnapshotDue};
 /// Longer than an election, because the store is often restarted together with its sidecar.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(60);
 const RETRY_DELAY: Duration = Duration::from_secs(1);
-
-/// Refuses ranges with such keys while an older sidecar runs.
-pub(super) async fn refuse_older_sidecars(
-    cluster: &Cluster,
-    ranges: &[RawRange],
-    now: Ts,
-) -> Result<(), Failure> {
-    let affected = ranges::unproven(ranges);
-    if !has_older_sidecars(cluster).await? || scan::is_empty(cluster, &affected, now).await? {
-        return Ok(());
-    }
-    let shown: Vec<_> = affected.iter().map(ranges::show).collect();
-    let what = "there are keys that begin with `r`, whose changes a running sidecar of an older version would lose";
-    Err(Failure::new(Code::KeysNotCaptured, what).at(shown.join(" ")))
-}
 
 /// Requests a snapshot for a log that an older sidecar has written until now, because only later times can be proven. An archive
 /// without snapshots gets its first one only if the cluster has such keys.
@@ -52,14 +36,11 @@ pub async fn request_snapshot(
         return Ok(());
     }
     let uri = storage::uri_of_task(&task.info);
-    let pending = request::snapshot_due(cluster, archive, &uri).await?;
     let due = SnapshotDue {
         after: now.get(),
         may_be_ddl: false,
         reason: "sidecars of an older version did not log keys that begin with `r`".to_owned(),
-        // Otherwise a rolling upgrade would take one snapshot for each store.
-        is_repeated: pending.is_none_or(|due| due.is_repeated)
-            && has_older_sidecars(cluster).await?,
+        is_repeated: false,
     };
     request::require(cluster, &uri, &due).await
 }
@@ -111,11 +92,4 @@ async fn record_loss(archive: &SharedStorage, now: Ts) -> Result<(), Failure> {
         }
         recorded => recorded.map(drop),
     }
-}
-
-async fn has_older_sidecars(cluster: &Cluster) -> Result<bool, Failure> {
-    Ok(members::stores(cluster)
-        .await?
-        .iter()
-        .any(StoreStatus::omits_r_keys))
 }

@@ -46,8 +46,6 @@ pub enum Consequence {
 pub enum Exception {
     /// A TiKV that the task can crash, or that ignores its key.
     UnsafeVersion,
-    /// Keys whose changes are not captured.
-    UncapturedKeys,
     /// RawKV keys that end a TiKV when they are written.
     RawKeys,
     /// A storage that does not keep two writers apart.
@@ -59,7 +57,6 @@ impl Exception {
     pub fn flag(self) -> &'static str {
         match self {
             Exception::UnsafeVersion => "--allow-unsafe-version",
-            Exception::UncapturedKeys => "--allow-r",
             Exception::RawKeys => "--allow-raw-keys",
             Exception::SingleWriter => "--single-writer",
         }
@@ -114,16 +111,6 @@ pub static ONE_WRITER_PER_STORE: Requirement = Requirement {
     serve: Refuse,
     check: Ignore,
     exception: None,
-};
-
-/// Older sidecars lose changes to keys that begin with `r`.
-pub static CAPTURED_KEYS: Requirement = Requirement {
-    what: "the running sidecars capture all keys",
-    code: Code::KeysNotCaptured,
-    log_start: Refuse,
-    serve: Ignore,
-    check: Ignore,
-    exception: Some(Exception::UncapturedKeys),
 };
 
 /// Short RawKV keys end a TiKV whose changes are captured.
@@ -197,11 +184,10 @@ pub static DELETABLE_OBJECTS: Requirement = Requirement {
 };
 
 /// All of them.
-pub static REQUIREMENTS: [&Requirement; 11] = [
+pub static REQUIREMENTS: [&Requirement; 10] = [
     &SUPPORTED_TIKV,
     &STABLE_TIKV,
     &ONE_WRITER_PER_STORE,
-    &CAPTURED_KEYS,
     &HARMLESS_RAW_KEYS,
     &FREQUENT_FLUSHES,
     &KEPT_HISTORY,
@@ -373,7 +359,7 @@ mod tests {
         preflight.continue_log();
         assert_eq!(preflight.require(&STABLE_TIKV, unmet(&STABLE_TIKV)), Ok(()));
         assert_eq!(
-            preflight.require(&CAPTURED_KEYS, unmet(&CAPTURED_KEYS)),
+            preflight.require(&HARMLESS_RAW_KEYS, unmet(&HARMLESS_RAW_KEYS)),
             Ok(())
         );
         let accepted = preflight.accepted();

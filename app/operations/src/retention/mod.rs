@@ -513,14 +513,13 @@ mod tests {
     use pitr_proto::backup::{File, Metadata};
     use pitr_storage::fault::{Call, Fault, FaultPlan, FaultyStorage, Rule, When};
     use pitr_storage::{SharedStorage, StorageErrorKind};
+    use pitr_timeline::catalog;
     use pitr_timeline::snapshot_folders::list_path;
-    use pitr_timeline::{catalog, references};
     use uuid::Uuid;
 
     use super::choice::tests::at;
     use super::*;
     use crate::fixture::{self, open};
-    use crate::verification::audit_pin;
 
     /// A log from `at(1, 0)` to `at(3, 0)`. `empty`: there was nothing before it.
     async fn log(empty: bool) -> SharedStorage {
@@ -648,7 +647,6 @@ mod tests {
         let folder = snapshot_folders::of_referring(moment);
         let published = snapshot_folders::publish(storage, &folder, &meta, "test", None).await;
         assert_eq!(published, Ok(true));
-        references::guard(storage, moment).await.unwrap();
         path
     }
 
@@ -670,13 +668,11 @@ mod tests {
         assert_eq!(done.snapshots_removed.len(), 1);
         assert!(storage.head(&shared).await.unwrap().is_some());
         assert_eq!(storage.head(&other).await.unwrap(), None);
-        assert_eq!(references::guarded(&storage).await, Ok(vec![at(1, 9)]));
 
         put_snapshot(&storage, at(2, 1), Vec::new()).await;
         let done = plan(&storage, at(2, 5)).await.carry_out(|| ()).await;
         assert_eq!(done.unwrap().files_kept, 0);
         assert_eq!(storage.head(&shared).await.unwrap(), None);
-        assert_eq!(references::guarded(&storage).await, Ok(Vec::new()));
     }
 
     #[tokio::test]
@@ -845,27 +841,6 @@ mod tests {
                 "{note}"
             );
         }
-    }
-
-    #[tokio::test]
-    async fn the_pin_of_a_killed_audit_expires_and_that_of_a_user_does_not() {
-        let (storage, archive) = before_second_snapshot().await;
-        let name = format!("serve-audit-{}", at(1, 5));
-        holds::keep_log(&archive, &name, at(1, 5)).await.unwrap();
-        holds::keep_log(&archive, "serve-audit-1", at(2, 0))
-            .await
-            .unwrap();
-
-        assert!(retains_first_snapshot(&storage, at(9, 0)).await);
-        assert!(audit_pin::exists(open(&storage).await.archive().catalog()));
-
-        // The first run releases the pin, and the second deletes.
-        retains_first_snapshot(&storage, at(11, 0)).await;
-        assert!(!retains_first_snapshot(&storage, at(11, 0)).await);
-
-        let pins = holds::list(open(&storage).await.archive()).await.unwrap();
-        let names: Vec<_> = pins.iter().map(|pin| pin.name.as_str()).collect();
-        assert_eq!(names, ["serve-audit-1"]);
     }
 
     #[tokio::test]

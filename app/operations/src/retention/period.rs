@@ -10,7 +10,6 @@ use pitr_timeline::{Timeline, base};
 
 use super::long_term::{self, StateAction};
 use super::{Keep, Retention, RetentionReport, Safeguards, pinned};
-use crate::verification::audit_pin;
 
 /// The shortest period. `7m` is more likely a mistake for months or days than a wish.
 pub const MIN_PERIOD: Duration = Duration::from_secs(3600);
@@ -51,8 +50,6 @@ impl Expiry {
         let Some(checkpoint) = timeline.info().log_max else {
             return Ok(Expired::default());
         };
-        // The timeline still has the pin, so the next call deletes what it has retained.
-        audit_pin::release_older(timeline.archive(), audit_pin::LIFETIME).await;
         let checkpoint = self
             .known_checkpoint
             .map_or(checkpoint, |known| known.min(checkpoint));

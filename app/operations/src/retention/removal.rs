@@ -9,15 +9,14 @@ use pitr_archive::open::truncated_to;
 use pitr_archive::sorted::remove_useless;
 use pitr_archive::truncation::{Truncation, delete};
 use pitr_failure::{Code, Failure};
-use pitr_format::Ts;
 use pitr_format::catalog::Catalog;
 use pitr_format::object_name::{ROOT_DIR, SNAPSHOT_HEAD, log_folder, oldest_change};
 use pitr_foundation::listing::Listing;
 use pitr_storage::{ObjectVersion, SharedStorage, StorageError};
-use pitr_timeline::catalog;
-use pitr_timeline::references::{self, References};
+use pitr_timeline::references::References;
 use pitr_timeline::running::Lock;
 use pitr_timeline::snapshot_folders::{self, finished, is_referring, list_path};
+use pitr_timeline::{catalog, upgrade};
 
 use super::{Retention, going, long_term};
 
@@ -93,6 +92,7 @@ impl Removal<'_> {
         let listed = snapshot_folders::objects(storage).await?;
         let finished = finished(&listed);
         plan.require_allowed(&archive, &finished).await?;
+        Box::pin(upgrade::unless_in_use(&archive)).await?;
         let catalog = catalog::reconcile_with(&archive, &finished).await?;
         // Read again: a snapshot may have been finished since the plan was made.
         let references =
@@ -113,9 +113,7 @@ impl Removal<'_> {
         self.write_safepoint(&archive).await?;
         catalog::record(&archive, forget).await?;
 
-        let removed = self.remove_snapshots(&catalog, &listed, references).await?;
-        let guards = self.remove_guards(&removed, &finished).await;
-        self.leftovers.note(guards);
+        self.remove_snapshots(&catalog, &listed, references).await?;
         for page in plan.expired_metas.pages() {
             for metas in page?.chunks(BATCH) {
                 self.hold_lock().await?;
@@ -161,13 +159,13 @@ impl Removal<'_> {
         Ok(())
     }
 
-    /// Returns the folders that are no snapshots any more. Files to which the others refer stay.
+    /// Files to which the others refer stay.
     async fn remove_snapshots(
         &mut self,
         catalog: &Catalog,
         listed: &[ObjectVersion],
         mut references: References,
-    ) -> Result<Vec<String>, Failure> {
+    ) -> Result<(), Failure> {
         let (plan, storage) = (self.plan, self.storage);
         let mut removed = plan.snapshots.clone();
         // An interruption must not leave a snapshot that refers to deleted files.
@@ -194,24 +192,6 @@ impl Removal<'_> {
                 .filter(|path| !references.contains(path))
                 .collect();
             self.delete_all(&unused).await?;
-        }
-        Ok(removed)
-    }
-
-    /// Removes the guards of the snapshots that were `removed`, and of those that were given up before they were `finished`.
-    async fn remove_guards(
-        &mut self,
-        removed: &[String],
-        finished: &[(Ts, String)],
-    ) -> Result<(), Failure> {
-        for at in references::guarded(self.storage).await? {
-            let folder = snapshot_folders::of_referring(at);
-            let is_finished = finished.iter().any(|(_, finished)| *finished == folder);
-            let is_given_up = at < self.plan.unfinished_until && !is_finished;
-            if is_given_up || removed.contains(&folder) {
-                let deleted = delete(self.storage, &references::path_of_guard(at)).await;
-                self.leftovers.note(deleted);
-            }
         }
         Ok(())
     }

@@ -179,7 +179,7 @@ async fn of_cluster(
         is_logged_by_tikv: tasks.have_state(StateOnStore::NotCoordinated),
     };
     if writers.coordinators.is_empty() && tasks.have_state(StateOnStore::LoggedByTikv) {
-        // A TiDB coordinates it, or a process of an older version.
+        // A TiDB coordinates it.
         report.add("log writers", "TiKV itself");
     } else {
         writers.check(report);

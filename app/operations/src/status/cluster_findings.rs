@@ -2,13 +2,12 @@
 
 use pitr_failure::Failure;
 use pitr_foundation::cluster::Cluster;
-use pitr_foundation::cluster::members::{self, StoreStatus};
+use pitr_foundation::cluster::members;
 use pitr_foundation::cluster::reachability::StoreProbe;
 use pitr_foundation::cluster::task_state::TaskOnStore;
-use pitr_foundation::ranges;
 
 use crate::log::job_reports::JobReports;
-use crate::log::status::{StateInPd, StoreError, hazards_of, holds_keys};
+use crate::log::status::{StateInPd, StoreError, hazards_of};
 use crate::preflight::hazards::Hazard;
 
 /// The findings about one task.
@@ -19,7 +18,6 @@ pub struct ClusterFindings {
     pub(super) errors: Vec<StoreError>,
     pub(super) hazards: Vec<Hazard>,
     pub(super) lost_history: bool,
-    pub(super) has_uncaptured_keys: bool,
     pub(super) snapshot_problem: Option<String>,
 }
 
@@ -45,13 +43,6 @@ impl ClusterFindings {
                 store.tikv_problem = unreachable.get(&store.store_id).cloned();
             }
 
-            let mut has_uncaptured_keys = false;
-            if stores.iter().any(StoreStatus::omits_r_keys) {
-                let unproven = ranges::unproven(&task.ranges);
-                let now = cluster.now().await?;
-                has_uncaptured_keys = holds_keys(cluster, &unproven, now).await == Some(true);
-            }
-
             let hazards = hazards_of(cluster, &task).await?;
             let state = StateInPd::read(cluster, &task, safe_point).await?;
             let findings = ClusterFindings {
@@ -59,7 +50,6 @@ impl ClusterFindings {
                 errors: state.errors,
                 hazards,
                 lost_history: state.lost_history,
-                has_uncaptured_keys,
                 snapshot_problem: members::snapshot_problem(&stores, &coordinators, &task.name),
             };
             let jobs = JobReports::read(cluster, &task, &stores, &coordinators).await?;

@@ -242,7 +242,7 @@ struct Asked {
     silent: Option<Failure>,
 }
 
-/// Asks all sidecars and coordinators that PD knows, or one. Coordinators of older versions are not known there, but may run here.
+/// Asks all sidecars and coordinators that PD knows, or one. One that has lost PD is not known there, but may run here.
 async fn ask(
     request: &Request,
     cluster: &Cluster,

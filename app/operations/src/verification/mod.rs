@@ -10,7 +10,6 @@
 //! ```
 
 pub mod audit;
-pub mod audit_pin;
 pub mod data;
 pub mod difference;
 pub mod differing_keys;

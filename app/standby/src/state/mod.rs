@@ -1,8 +1,8 @@
 //! What a standby stores in its own PD, as one JSON document.
 
 mod data;
-mod released;
 mod role;
+mod stored;
 
 use std::collections::BTreeMap;
 
@@ -141,7 +141,7 @@ impl State {
             .at(KEY)
             .action("use the version of tikv-pitr that ran `standby follow`")
         };
-        released::decode(&stored, cluster.now().await?)
+        stored::decode(&stored, cluster.now().await?)
             .map(Some)
             .ok_or_else(unreadable)
     }
@@ -155,7 +155,7 @@ impl State {
     }
 
     pub(crate) fn encode(&self) -> Result<Vec<u8>, Failure> {
-        released::encode(self).map_err(Failure::internal)
+        stored::encode(self).map_err(Failure::internal)
     }
 
     /// Returns the time of the source that the standby has reached.

@@ -1,25 +1,27 @@
-//! The fields that version `f2dccb1b` has instead of `role` and `data`.
-//!
-//! They are still written, so that its followers and commands keep working during an upgrade. It drops the new fields when it writes, and
-//! they are then derived again.
+//! The stored form of the state, and the reader of its earlier versions.
 
 use pitr_format::Ts;
 use pitr_timeline::RequestedTime;
 use serde::{Deserialize, Serialize};
-use serde_json::{Map, Value, from_value, to_value};
+use serde_json::{Map, Value, to_value};
 
 use super::{
     Cause, Content, Cursor, Data, Position, Promotion, Request, Role, SourceProof, State, Step,
     StepKind, Unproven,
 };
 
-const RELEASED_VERSION: u32 = 1;
-/// Some versions have later timestamps than in the source. The released program would write below them, so it must refuse the state.
-const SHIFTED_VERSION: u32 = 2;
+/// Versions 1 and 2 also have the [`Fields`], which are all that 0.2.0b stored.
+const VERSION: u64 = 3;
 
-#[derive(Serialize, Deserialize)]
+#[derive(Serialize)]
+struct Stored<'a> {
+    version: u64,
+    #[serde(flatten)]
+    state: &'a State,
+}
+
+#[derive(Deserialize)]
 struct Fields {
-    version: u32,
     position: Option<OldPosition>,
     step: Option<OldStep>,
     stale: Option<Stale>,
@@ -28,7 +30,7 @@ struct Fields {
     promotion: Option<OldPromotion>,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Deserialize)]
 struct OldPosition {
     at: u64,
     since: u64,
@@ -36,14 +38,14 @@ struct OldPosition {
     unproven: Option<(u64, String)>,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Deserialize)]
 struct OldStep {
     kind: OldKind,
     to: u64,
     take_overs: u64,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Deserialize)]
 #[serde(rename_all = "snake_case")]
 enum OldKind {
     Load,
@@ -56,13 +58,13 @@ enum OldKind {
 }
 
 /// Only a reload to a later time than `after` may continue.
-#[derive(Serialize, Deserialize)]
+#[derive(Deserialize)]
 struct Stale {
     reason: String,
     after: u64,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Deserialize)]
 struct OldPromotion {
     at: u64,
     is_rewound: bool,
@@ -73,20 +75,23 @@ struct OldPromotion {
 }
 
 pub(super) fn encode(state: &State) -> serde_json::Result<Vec<u8>> {
-    let mut document: Map<_, _> = from_value(to_value(state)?)?;
-    document.append(&mut from_value(to_value(Fields::of(state))?)?);
-    serde_json::to_vec(&document)
+    let version = VERSION;
+    serde_json::to_vec(&Stored { version, state })
 }
 
 /// `now` is the time of the standby's PD.
 pub(super) fn decode(stored: &[u8], now: Ts) -> Option<State> {
     let mut document: Map<String, Value> = serde_json::from_slice(stored).ok()?;
-    let fields = Fields::deserialize(&document).ok()?;
-    match (fields.version, document.contains_key("data")) {
-        (RELEASED_VERSION | SHIFTED_VERSION, true) => return State::deserialize(document).ok(),
-        (RELEASED_VERSION, false) => {}
+    match (
+        document.get("version")?.as_u64()?,
+        document.contains_key("data"),
+    ) {
+        (1..=VERSION, true) => return State::deserialize(document).ok(),
+        (1, false) => {}
         _ => return None,
     }
+
+    let fields = Fields::deserialize(&document).ok()?;
     let (role, data) = fields.migrate(now);
     document.insert("role".to_owned(), to_value(role).ok()?);
     document.insert("data".to_owned(), to_value(data).ok()?);
@@ -97,72 +102,6 @@ pub(super) fn decode(stored: &[u8], now: Ts) -> Option<State> {
 }
 
 impl Fields {
-    fn of(State { role, data, .. }: &State) -> Self {
-        let mut positions = data
-            .position()
-            .into_iter()
-            .chain(data.step().map(|step| &step.to));
-        let is_shifted =
-            role.promotion().is_none() && positions.any(|position| position.read_at != position.at);
-        let mut stale = data.stale().map(|doubt| doubt.reason.clone());
-        let step = data.step().map(|Step { kind, to }| OldStep {
-            kind: match kind.clone() {
-                StepKind::Load => OldKind::Load,
-                StepKind::Changes => OldKind::Changes,
-                StepKind::Reload { reason, cursor } => OldKind::Reload {
-                    reason,
-                    since: to.since.get(),
-                    cursor,
-                },
-                StepKind::Undo(_) | StepKind::Abandoned => {
-                    stale.get_or_insert_with(|| "a step was abandoned".to_owned());
-                    OldKind::Changes
-                }
-            },
-            to: to.at.get(),
-            take_overs: to.take_overs,
-        });
-        let after = data
-            .doubts
-            .iter()
-            .map(|doubt| doubt.after)
-            .fold(data.written_until, Ts::max)
-            .get();
-        Fields {
-            version: if is_shifted {
-                SHIFTED_VERSION
-            } else {
-                RELEASED_VERSION
-            },
-            position: data.position().map(|position| OldPosition {
-                at: position.at.get(),
-                since: position.since.get(),
-                take_overs: position.take_overs,
-                unproven: position
-                    .unproven
-                    .clone()
-                    .map(|unproven| (unproven.until.get(), unproven.reason)),
-            }),
-            step,
-            stale: stale.map(|reason| Stale { reason, after }),
-            client: data.doubt(Cause::Client).map(str::to_owned),
-            difference: data.doubt(Cause::Difference).map(str::to_owned),
-            promotion: role.promotion().map(|promotion| OldPromotion {
-                at: promotion.at.get(),
-                is_rewound: false,
-                doubts: promotion.doubts.clone(),
-                unproven: data
-                    .position()
-                    .and_then(|position| Some(position.unproven.clone()?.reason)),
-                source_idle_since: promotion
-                    .source
-                    .filter(|proof| proof.is_complete)
-                    .map(|proof| proof.idle_since.get()),
-                is_finished: matches!(role, Role::Promoted(_)),
-            }),
-        }
-    }
-
     fn migrate(self, now: Ts) -> (Role, Data) {
         let position_at = |at, since, take_overs| Position {
             at: Ts::new(at),

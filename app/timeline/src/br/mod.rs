@@ -1,7 +1,7 @@
 //! Full backups of `br backup full`, which `br restore point` needs together with the log.
 //!
-//! The coordinator lists them, and pins the log from the oldest one that a retained time needs. Every truncation honors that pin, also in
-//! older versions. The listing is stored in `tikv-pitr/br-backups.json`, from which [`BrWindow`] is derived.
+//! The coordinator lists them, and pins the log from the oldest one that a retained time needs. Every truncation honors that pin.
+//! The listing is stored in `tikv-pitr/br-backups.json`, from which [`BrWindow`] is derived.
 //!
 //! [`BrArchive`] reads the rows of tables from them.
 
@@ -193,8 +193,6 @@ pub struct Update {
     pub now: Ts,
     /// The checkpoint in PD.
     pub checkpoint: Option<Ts>,
-    /// Whether a sidecar runs that does not log the rows of a column change.
-    pub has_older_sidecars: bool,
     /// Whether another process made the previous listing. Anything may have happened since.
     pub is_first: bool,
 }
@@ -257,7 +255,7 @@ async fn try_update(
         url: update.url.clone(),
         listed_at: update.now.get(),
         has_rewrites_since: previous
-            .filter(|_| !update.has_older_sidecars && !had_older_sidecars)
+            .filter(|_| !had_older_sidecars)
             .map_or(update.now.get(), |previous| previous.has_rewrites_since),
         retained_from: update.retention.map_or(0, |period| {
             time::start_of_period(checkpoint, time::local_now(), period).get()
@@ -416,7 +414,6 @@ mod tests {
             retention: None,
             now: Ts::new(100),
             checkpoint: None,
-            has_older_sidecars: false,
             is_first: false,
         };
         let before = Archive::open(log.clone(), Env::default()).await.unwrap();

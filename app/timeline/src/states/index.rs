@@ -212,7 +212,9 @@ mod tests {
         let march = index.states[2].at;
         assert_eq!(retained(&index, march), [false, true, true, true]);
 
-        index.states[3].doubt = Some("the log differs".to_owned());
+        index.states[3].inherited = vec![pitr_archive::verdict::Inherited::of_doubt(
+            "the log differs",
+        )];
         assert_eq!(retained(&index, Ts::MAX), [false, true, true, true]);
     }
 
@@ -237,7 +239,9 @@ mod tests {
         let mut index = four_months();
         (index.policy.monthly, index.policy.yearly) = (1, 1);
         assert_eq!(retained(&index, Ts::MAX), [true, false, false, true]);
-        index.states[0].doubt = Some("the log differs".to_owned());
+        index.states[0].inherited = vec![pitr_archive::verdict::Inherited::of_doubt(
+            "the log differs",
+        )];
         assert_eq!(retained(&index, Ts::MAX), [true, true, false, true]);
     }
 

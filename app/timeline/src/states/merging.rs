@@ -16,7 +16,7 @@ pub fn merge(index: &mut Index, other: &State, now: Ts) {
             own.periods.push(period.clone());
         }
     }
-    own.inherit(other.defects());
+    own.inherit(other.inherited.clone());
 
     let is_valid = |name: &&Name| name.expires.is_none_or(|expires| now.get() < expires);
     let names: Vec<_> = other.names.iter().filter(is_valid).collect();

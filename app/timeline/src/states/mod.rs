@@ -6,8 +6,8 @@
 //! tikv-pitr/states/<ts>-<run>/tikv-pitr/state.json       its entry and the policy, from which a lost index is rebuilt
 //! ```
 //!
-//! Otherwise, a folder is that of a derived snapshot. Released versions delete nothing below [`STATES_DIR`], and no state refers to
-//! anything outside it except the key ring.
+//! Otherwise, a folder is that of a derived snapshot. No state refers to anything outside [`STATES_DIR`]
+//! except the key ring.
 
 pub(crate) mod choice;
 pub mod damage;

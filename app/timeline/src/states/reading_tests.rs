@@ -166,7 +166,9 @@ async fn a_doubt_and_old_volumes_are_reported() {
     let storage = archive().await;
     add(&storage, JANUARY, "january", "1_write.sst").await;
     change(&storage, |index| {
-        index.states[0].doubt = Some("the log differs".to_owned());
+        index.states[0].inherited = vec![pitr_archive::verdict::Inherited::of_doubt(
+            "the log differs",
+        )];
         index.states[0].has_volumes = true;
     })
     .await;

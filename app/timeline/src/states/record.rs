@@ -73,7 +73,13 @@ async fn update(archive: &Archive, state: &State, index: &Index) -> Result<(), F
     if archive.catalog().copy.is_some() && storage.head(&path).await?.is_some() {
         return Ok(());
     }
-    let labels = |state: &State| (state.names.clone(), state.periods.clone(), state.defects());
+    let labels = |state: &State| {
+        (
+            state.names.clone(),
+            state.periods.clone(),
+            state.inherited.clone(),
+        )
+    };
     if let Some(stored) = read(storage, &state.folder).await?
 && labels(&stored.state) == labels(state)
 && stored.policy == index.policy

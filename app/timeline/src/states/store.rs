@@ -14,6 +14,7 @@ use tokio::time::sleep;
 
 use super::recovery::Unindexed;
 use super::{Index, STATES_DIR, losses};
+use crate::{catalog, upgrade};
 
 /// The folder of the generations.
 pub const INDEX_DIR: &str = INDEX.dir;
@@ -117,6 +118,12 @@ pub async fn newest_generation(storage: &SharedStorage) -> Result<u64, Failure> 
 
 /// Stores a generation. Returns false if another writer has stored the same or a later one.
 pub async fn write(storage: &SharedStorage, index: &Index) -> Result<bool, Failure> {
+    if index.states.iter().any(|state| !state.inherited.is_empty()) {
+        // An older `serve` would take these states for sound ones.
+        let requiring = async { upgrade::require(&catalog::open(storage).await?).await };
+        Box::pin(requiring).await?;
+    }
+
     let generations = Generations::of(storage.as_ref(), INDEX);
     let committing = generations.commit(index.generation, encode(index), None);
     Ok(committing.await?)

@@ -259,12 +259,7 @@ fn problems(task: &TaskReport, verdict: &str, lag_limit: Duration) -> Vec<String
             .iter()
             .map(|note| format!("note: {note}")),
     );
-    lines.extend(
-        task.note_of_older_data()
-            .map(output::advice)
-            .into_iter()
-            .chain(task.note_of_unproven()),
-    );
+    lines.extend(task.note_of_older_data().map(output::advice).into_iter());
     let troubled: Vec<_> = task
         .stores
         .iter()

@@ -189,7 +189,7 @@ fn released_doubt(scene: &Scene) {
         .json();
     let archive = block_on(open(&scene.archive.url()));
     block_on(store::update(archive.storage(), |index| {
-        index.states[0].doubt = Some("staged".to_owned());
+        index.states[0].inherited = vec![pitr_archive::verdict::Inherited::of_doubt("staged")];
         Ok(())
     }))
     .unwrap();

@@ -1,6 +1,6 @@
 //! Lets the faults of a year strike.
 
-use pitr_format::catalog::{ADDITIONS, CURRENT};
+use pitr_format::catalog::{CURRENT, MARKER};
 use pitr_format::claim::CLAIM_DIR;
 use pitr_format::object_name::{
     BACKUP_META, CHECKPOINT_DIR, LOG_SUFFIX, START_PROBE, TRUNCATE_SAFEPOINT,
@@ -36,13 +36,6 @@ impl Run<'_> {
             }
             Fault::Cut(object) => self.harm(object, true),
             Fault::Lost(object) => self.harm(object, false),
-            Fault::ReleasedCoordinator => {
-                // Without their second copy, a released version does lose the findings.
-                let mut contents = self.world.storage.contents();
-                if !contents.harmed.contains_key(ADDITIONS) {
-                    contents.rewrite_catalog_as_released();
-                }
-            }
             Fault::KilledRetention(changes) => self.retention_kill = Some(changes),
             Fault::DeniedDeletions(days) => {
                 self.deletions_denied_until = later(self.now(), DAY * days.into());
@@ -146,16 +139,12 @@ impl Run<'_> {
             SmallObject::Head => BACKUP_META,
             SmallObject::Checkpoint => CHECKPOINT_DIR,
             SmallObject::Catalog => CURRENT,
-            SmallObject::CatalogAdditions => ADDITIONS,
+            SmallObject::Marker => MARKER,
             SmallObject::StartProbe => START_PROBE,
             SmallObject::Safepoint => TRUNCATE_SAFEPOINT,
         };
 
         let mut contents = self.world.storage.contents();
-        // The catalog then has no other copy of them.
-        if object == SmallObject::CatalogAdditions && contents.has_catalog_of_released() {
-            return;
-        }
         if let Some(path) = contents.newest(|path| path.starts_with(prefix)) {
             let bytes = &contents.objects[&path].bytes;
             let wrong = is_cut.then(|| bytes.slice(..bytes.len() / 2));

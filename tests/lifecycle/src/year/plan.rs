@@ -48,8 +48,6 @@ pub enum Fault {
     Cut(SmallObject),
     /// An object is lost.
     Lost(SmallObject),
-    /// A released version writes the catalog.
-    ReleasedCoordinator,
     /// `serve` is killed after so many changes of the next retention.
     KilledRetention(u8),
     /// The storage denies deletions for so many days.
@@ -80,8 +78,8 @@ pub enum SmallObject {
     Checkpoint,
     /// One of the two copies of the catalog.
     Catalog,
-    /// The members of the catalog that released versions drop.
-    CatalogAdditions,
+    /// The object that reveals a lost catalog.
+    Marker,
     /// The record of the start of the log.
     StartProbe,
     /// The truncate safepoint.
@@ -150,7 +148,7 @@ fn burst(rng: &mut StdRng) -> Vec<Fault> {
         8..10 => Fault::Cut(small_object(rng)),
         10 => Fault::Lost(small_object(rng)),
         11 => Fault::Outage(rng.random_range(1..30)),
-        12 => Fault::ReleasedCoordinator,
+        12 => Fault::Lost(SmallObject::Marker),
         13 => Fault::KilledRetention(rng.random_range(1..14)),
         14 => Fault::DeniedDeletions(rng.random_range(1..5)),
         _ => Fault::StandbyOutage(rng.random_range(1..10)),
@@ -166,7 +164,7 @@ fn small_object(rng: &mut StdRng) -> SmallObject {
             SmallObject::Head,
             SmallObject::Checkpoint,
             SmallObject::Catalog,
-            SmallObject::CatalogAdditions,
+            SmallObject::Marker,
             SmallObject::StartProbe,
             SmallObject::Safepoint,
         ],

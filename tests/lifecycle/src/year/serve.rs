@@ -7,11 +7,10 @@ use pitr_authority::claim::object;
 use pitr_failure::Failure;
 use pitr_format::Ts;
 use pitr_format::claim::Claim;
-use pitr_format::object_name::HOLDS_DIR;
 use pitr_foundation::Source;
 use pitr_jobs::{
-    Audit, ByNeed, Completeness, DerivedSnapshots, Flushes, Index, Job, KeyRingJob, LogSorting,
-    ReadBack, RetentionJob, Rotation, Routine, Snapshots, Summaries, Verifications,
+    Audit, Completeness, DerivedSnapshots, Flushes, Index, Job, KeyRingJob, LogSorting, ReadBack,
+    RetentionJob, Rotation, Routine, Snapshots, Summaries, Verifications,
 };
 use pitr_timeline::{archive, catalog, repair};
 
@@ -77,12 +76,12 @@ impl Serve {
     }
 }
 
-/// `serve --retention` with a `snapshot-interval` of `auto` or `1d`. The default would change when a released version writes the catalog.
+/// `serve --retention` with a `snapshot-interval` of `auto` or `1d`.
 fn routine_of(year: &Year) -> Routine {
     let (by_need, snapshot_interval) = if year.snapshots_by_need {
-        (ByNeed::Always, year.retention() / 7)
+        (true, year.retention() / 7)
     } else {
-        (ByNeed::Never, DAY)
+        (false, DAY)
     };
     Routine {
         by_need,
@@ -252,11 +251,7 @@ impl Run<'_> {
         };
         storage.contents().kill = None;
 
-        let newest_pin = || {
-            storage
-                .contents()
-                .newest(|path| path.starts_with(HOLDS_DIR))
-        };
+        let newest_pin = || storage.contents().pins().pop();
         let pin = newest_pin();
         if has_follower {
             Box::pin(self.world.run_follower(Some(Duration::ZERO), None)).await?;

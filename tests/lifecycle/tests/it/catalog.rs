@@ -6,15 +6,13 @@ use pitr_archive::catalog::{read, update};
 use pitr_archive::{Archive, Env};
 use pitr_format::Ts;
 use pitr_format::catalog::{
-    ADDITIONS, CATALOG_DIR, CURRENT, Catalog, GENERATIONS_DIR, HoldEntry, path,
+    CATALOG_DIR, CURRENT, Catalog, GENERATIONS_DIR, HoldEntry, MARKER, path,
 };
-use pitr_format::finding::{Finding, FindingKind};
 use pitr_format::object_name::START_PROBE;
 use pitr_foundation::ranges;
 use pitr_lifecycle::steps::{Command, Reader, Time};
 use pitr_lifecycle::storage::{Kill, ModelStorage};
 use pitr_lifecycle::{Setup, Step, World};
-use pitr_storage::Storage;
 use pitr_timeline::Timeline;
 
 async fn add_hold(storage: &ModelStorage, number: u64) {
@@ -204,7 +202,7 @@ async fn old_generations_are_deleted_a_few_at_a_time_once_that_is_allowed() {
     assert_eq!(objects_below(&storage, GENERATIONS_DIR), 4);
 }
 
-/// An archive as a released version leaves it, with a hold, a gap and snapshots.
+/// An archive as a released version leaves it, with a pin and snapshots.
 fn released_archive() -> World {
     let mut world = World::new(Setup {
         has_older_data: true,
@@ -214,18 +212,21 @@ fn released_archive() -> World {
     let steps = [
         Step::Snapshot,
         Step::Write(200),
-        Step::Bypass,
         Step::Snapshot,
         Step::Write(201),
         Step::Flush,
-        Step::ReleasedKeep(0, Time::End),
     ];
     world.run(&steps).unwrap();
     world
         .storage
         .contents()
         .objects
-        .retain(|path, _| !path.starts_with(CATALOG_DIR) && path != ADDITIONS);
+        .retain(|path, _| !path.starts_with(CATALOG_DIR) && path != MARKER);
+    let pin = format!(r#"{{"at":{0},"made":{0}}}"#, world.checkpoint);
+    world
+        .storage
+        .contents()
+        .set("tikv-pitr/holds/released.json", pin.into());
     world
 }
 
@@ -252,7 +253,7 @@ fn an_archive_without_a_catalog_is_read_unchanged_and_gets_one_from_the_coordina
         (start.start_ts, start.probe.as_ref().unwrap().empty),
         (world.start, false)
     );
-    assert_eq!((catalog.snapshots.len(), catalog.gaps.len()), (2, 1));
+    assert_eq!(catalog.snapshots.len(), 2);
     assert_eq!(catalog.holds[0].at, world.checkpoint);
 }
 
@@ -263,11 +264,6 @@ fn an_archive_is_opened_in_ten_requests_however_much_its_catalog_has() {
         world
             .run(&[Step::Snapshot, Step::Bypass, Step::Run(Command::Upkeep)])
             .unwrap();
-        world
-            .storage
-            .contents()
-            .objects
-            .retain(|path, _| !path.starts_with("v1/migrations/"));
         world.storage.contents().requests = 0;
         open(&world);
         assert_eq!(world.storage.contents().requests, 10);
@@ -294,39 +290,4 @@ fn the_coordinator_records_the_ranges_that_an_archive_without_a_catalog_has_lost
     let timeline = open(&world).unwrap();
     assert_eq!(timeline.ranges(), [ranges::everything()]);
     assert!(!timeline.info().proven_empty());
-}
-
-#[tokio::test]
-async fn findings_survive_a_catalog_that_a_released_version_has_written() {
-    let (storage, clock) = (ModelStorage::new(), Env::default().clock);
-    let times = (Ts::compose(10, 0), Ts::compose(20, 0));
-    let findings = [
-        Finding::new(FindingKind::HistoryLost, times, "lost"),
-        Finding::new(FindingKind::Difference, times, "differs").of_keys(ranges::of_key(b"a")),
-    ];
-    let add = |catalog: &mut Catalog| findings.iter().for_each(|found| catalog.put_finding(found));
-    update(&*storage, &*clock, add).await.unwrap();
-
-    storage.contents().rewrite_catalog_as_released();
-    assert_eq!(
-        read(&*storage, &*clock).await.unwrap().catalog.findings(),
-        findings
-    );
-
-    // The next change has them in the catalog itself again.
-    add_hold(&storage, 1).await;
-    storage.delete(ADDITIONS).await.unwrap();
-    assert_eq!(
-        read(&*storage, &*clock).await.unwrap().catalog.findings(),
-        findings
-    );
-
-    // With both gone, the entry for released versions still covers the difference.
-    storage.contents().rewrite_catalog_as_released();
-    let catalog = read(&*storage, &*clock).await.unwrap().catalog;
-    assert_eq!(catalog.findings(), []);
-    assert_eq!(
-        catalog.unlogged.first().map(|entry| entry.to),
-        Some(times.1)
-    );
 }

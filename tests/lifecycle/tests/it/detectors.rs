@@ -25,7 +25,7 @@ fn a_blind_interval_is_unproven_until_a_snapshot_follows_its_end() {
     let restore = Read(Reader::Restore, End);
     let steps = [
         [BeginBlindness, Snapshot, Flush, restore],
-        [ReleasedCoordinator, Run(TruncateUntil(End)), Gaps, restore],
+        [StoreAsFormat1, Run(TruncateUntil(End)), Gaps, restore],
         [EndBlindness, Flush, Run(MakeBase(End)), restore],
         [Snapshot, Write(65), Flush, restore],
     ];

@@ -13,6 +13,7 @@ mod seven_years;
 mod sorted_parts;
 mod standbys;
 mod take_overs;
+mod upgrade;
 mod verdicts;
 mod volumes;
 mod write_records;

@@ -1,11 +1,7 @@
 //! The second copy at every point of its work, and the repair of every object from it.
 
 use pitr_archive::Env;
-use pitr_archive::catalog::{self, FINDINGS_DIR};
 use pitr_copy::{Copier, Options};
-use pitr_format::Ts;
-use pitr_format::catalog::{ADDITIONS, Catalog};
-use pitr_format::finding::{Finding, FindingKind};
 use pitr_lifecycle::steps::{Command, CopyPass, Reader, Time};
 use pitr_lifecycle::{Setup, Step, World};
 
@@ -166,35 +162,4 @@ fn a_repair_brings_back_every_log_file_meta_and_snapshot_file() {
             );
         }
     }
-}
-
-#[test]
-fn the_backup_of_the_findings_is_written_once_and_expires_with_the_log() {
-    let mut world = worlds().next().unwrap();
-    let pass = [Step::CopyArchive(CopyPass::Whole)];
-    world.run(&pass).unwrap();
-
-    let (copy, env) = (world.second_copy.clone(), Env::default());
-    let backup = || {
-        let contents = copy.contents();
-        let paths = contents.objects.keys();
-        let successors = paths.filter(|path| path.starts_with(FINDINGS_DIR)).count();
-        let first = Catalog::decode(&contents.objects[ADDITIONS].bytes).unwrap();
-        (first.findings().len(), successors)
-    };
-
-    // Times before the log, which change no verdict. The model fails a pass that overwrites an object.
-    for from in [1, 3, 5] {
-        let times = (Ts::new(from), Ts::new(from + 1));
-        let finding = Finding::new(FindingKind::Unmonitored, times, "");
-        let add = |catalog: &mut Catalog| catalog.put_finding(&finding);
-        let adding = catalog::update(copy.as_ref(), env.clock.as_ref(), add);
-        world.block_on(adding).unwrap();
-
-        world.run(&pass).unwrap();
-        assert_eq!(backup(), (0, 1));
-    }
-
-    world.run(&[Step::RetainCopy(Time::End)]).unwrap();
-    assert_eq!(backup(), (0, 0));
 }

@@ -40,7 +40,7 @@ fn protection_and_retention_return_without_a_command() {
     let faults = [
         (2, Fault::GcDuringOutage(4)),
         (2, Fault::Cut(SmallObject::Claim)),
-        (2, Fault::ReleasedCoordinator),
+        (2, Fault::Lost(SmallObject::Marker)),
         (5, Fault::Lost(SmallObject::Head)),
         (5, Fault::HiddenCommit(0)),
         (9, Fault::LostLogFile),

@@ -107,13 +107,6 @@ impl Precedence {
             peers.update(running, Instant::now());
             election.queue = decode_queue(&candidates.borrow_and_update());
 
-            // The announcement of a process that stops may disappear before its place, which must not interrupt the jobs behind it.
-            let queue = &election.queue;
-            election
-                .announcers
-                .retain(|daemon| queue.iter().any(|place| place.daemon == *daemon));
-            election.announcers.extend(election.ranks.keys().cloned());
-
             let settings = election.tasks.values().filter_map(|task| {
                 Some((
                     uri_of_task(&task.info),

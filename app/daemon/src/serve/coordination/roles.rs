@@ -1,9 +1,8 @@
 //! Decides whether this process stands for election, and for which archives it runs the jobs.
 //!
-//! The jobs of an archive go to the candidate with the highest rank for it. An older version runs the jobs of all archives as soon as it
-//! is elected, and takes no lock. So only the candidates ahead of it in the queue count: it is not elected until they have left.
+//! The jobs of an archive go to the candidate with the highest rank for it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use pitr_cluster::tasks::Task;
 use pitr_foundation::storage::uri_of_task;
@@ -50,8 +49,6 @@ pub(super) struct Election {
     pub ranks: BTreeMap<String, Ranks>,
     /// The coordinator is first.
     pub queue: Vec<Place>,
-    /// The processes that have announced ranks at some time. Any other one may be an older version.
-    pub announcers: BTreeSet<String>,
 }
 
 impl Election {
@@ -91,9 +88,7 @@ impl Election {
         // Of equal ranks, the first in the queue wins.
         self.queue
             .iter()
-            .take_while(|place| self.announcers.contains(&place.daemon))
             .min_by_key(|place| std::cmp::Reverse(self.rank(&place.daemon, uri)))
-            .or(self.queue.first())
     }
 
     fn rank(&self, daemon: &str, uri: &str) -> usize {
@@ -154,7 +149,6 @@ mod tests {
             if let Some((_, name, rank)) = SETTINGS.iter().find(|row| row.0 == *process) {
                 let ranks = Ranks::from([(uri_of_task(&task(name).info), *rank)]);
                 election.ranks.insert(daemon.clone(), ranks);
-                election.announcers.insert(daemon.clone());
             }
             election.queue.push(Place { daemon, lease: 1 });
         }
@@ -175,13 +169,6 @@ mod tests {
         assert_eq!(tasks_of(["b", "twin", "a"]), ["u", "t", ""]);
         assert_eq!(tasks_of(["b", "no retention", "a"]), ["u", "", "t"]);
         assert_eq!(tasks_of(["a", "twin"]), ["tu", ""]);
-    }
-
-    #[test]
-    fn no_jobs_run_behind_an_older_version_in_the_queue() {
-        assert_eq!(tasks_of(["older", "a", "b"]), ["tu", "", ""]);
-        assert_eq!(tasks_of(["a", "older", "b"]), ["tu", "", ""]);
-        assert_eq!(tasks_of(["a", "b", "older"]), ["t", "u", ""]);
     }
 
     #[test]

@@ -11,7 +11,7 @@ use pitr_failure::Failure;
 use pitr_format::claim::Claim;
 use pitr_foundation::cluster::Cluster;
 use pitr_storage::SharedStorage;
-use pitr_timeline::{archive, catalog, repair};
+use pitr_timeline::{archive, catalog, repair, upgrade};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -41,6 +41,8 @@ pub(super) struct SmallObjects {
     task: Task,
     /// The claim that was last recorded in the catalog, and when all objects were checked with it.
     checked: Option<(Claim, Instant)>,
+    /// When the archive was last found to be migrated.
+    migrated: Option<Instant>,
 }
 
 impl SmallObjects {
@@ -50,6 +52,7 @@ impl SmallObjects {
             storage: storage.clone(),
             task: task.clone(),
             checked: None,
+            migrated: None,
         }
     }
 
@@ -62,6 +65,8 @@ impl SmallObjects {
             };
 
             let repaired = Box::pin(self.repair(renewed)).await;
+            let migrated = Box::pin(self.migrate()).await;
+            let repaired = repaired.and(migrated);
             if let (Err(failure), false) = (&repaired, is_failing) {
                 tracing::warn!(
                     task = self.task.name,
@@ -94,6 +99,27 @@ impl SmallObjects {
         for warning in repair::rewrite_objects(&archive).await? {
             tracing::warn!(task = self.task.name, "{warning}");
         }
+        Ok(())
+    }
+
+    /// This is repeated, because it also restores the marker of the catalog.
+    async fn migrate(&mut self) -> Result<(), Failure> {
+        if self
+            .migrated
+            .is_some_and(|at| at.elapsed() < CHECK_INTERVAL)
+        {
+            return Ok(());
+        }
+
+        let archive = catalog::open(&self.storage).await?;
+        if !upgrade::for_coordinator(&self.cluster, &archive).await? {
+            return Ok(());
+        }
+        if archive.catalog().is_outdated() {
+            let task = &self.task.name;
+            tracing::info!(task, "migrated the archive; older versions now refuse it");
+        }
+        self.migrated = Some(Instant::now());
         Ok(())
     }
 

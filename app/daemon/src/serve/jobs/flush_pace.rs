@@ -133,7 +133,7 @@ async fn read_facts(
     let age_seconds = catalog.start.as_ref().map_or(0, |start| {
         time::lag(now, start.start_ts.max(catalog.truncated_to)).as_secs()
     });
-    let cadence = routine.cadence(&catalog);
+    let cadence = routine.cadence();
     let snapshot_seconds = cadence
         .max_snapshot_seconds
         .unwrap_or(cadence.snapshot_seconds);
@@ -174,7 +174,6 @@ async fn read_facts(
     };
     Ok(Some(Facts {
         setting,
-        is_new_archive: catalog.upkeep.snapshots_by_need,
         writers,
         stores: stores.len() as u64 * flushes_per_store,
         meta_bytes,

@@ -10,7 +10,6 @@ use pitr_encryption::Keys;
 use pitr_failure::Failure;
 use pitr_format::Ts;
 use pitr_foundation::cluster::Cluster;
-use pitr_foundation::cluster::members::{self, StoreStatus};
 use pitr_foundation::ranges::RawRange;
 use pitr_foundation::storage::{keys_of_task, uri_of_task};
 use pitr_jobs::{Answer, Host, Load, Part, SourceCluster, Workspace};
@@ -80,13 +79,6 @@ impl SourceCluster for TaskHost {
             .tasks
             .global_checkpoint(&self.task.name)
             .await?)
-    }
-
-    async fn has_older_sidecars(&self) -> Result<bool, Failure> {
-        Ok(members::stores(&self.runner.cluster)
-            .await?
-            .iter()
-            .any(StoreStatus::omits_r_keys))
     }
 
     async fn last_uncovered_import(&self, archive: &SharedStorage) -> Result<Option<Ts>, Failure> {

@@ -5,7 +5,6 @@ use std::time::Duration;
 use pitr_operations::log::job_reports::{
     AUDIT_JOB, COMPLETENESS_JOB, SNAPSHOT_JOB, VERIFICATION_JOB,
 };
-use pitr_operations::verification::audit_pin;
 
 /// The time limit of a job that reads only metadata.
 const METADATA_LIMIT: Duration = Duration::from_secs(3600);
@@ -14,6 +13,8 @@ const DATA_LIMIT: Duration = Duration::from_secs(12 * 3600);
 
 /// The time limit of a job whose work grows with the cluster, and is sized for a day.
 const SHARED_LIMIT: Duration = Duration::from_secs(24 * 3600);
+/// The time limit of the audit, which may compare a whole cluster.
+const AUDIT_LIMIT: Duration = Duration::from_secs(8 * 24 * 3600);
 
 /// A background job.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -79,7 +80,7 @@ impl Upkeep {
             Upkeep::ClusterSnapshots => (SNAPSHOT_JOB, DATA_LIMIT),
             Upkeep::Retention => ("retention", DATA_LIMIT),
             Upkeep::Copy => ("copy", DATA_LIMIT),
-            Upkeep::Audit => (AUDIT_JOB, audit_pin::LIFETIME),
+            Upkeep::Audit => (AUDIT_JOB, AUDIT_LIMIT),
             Upkeep::HiddenCommits => ("hidden_commits", METADATA_LIMIT),
             Upkeep::Verification => (VERIFICATION_JOB, DATA_LIMIT),
             Upkeep::Rotation => ("rotation", SHARED_LIMIT),

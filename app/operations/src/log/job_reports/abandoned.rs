@@ -20,13 +20,12 @@ pub(super) fn overdue_jobs(record: &JobRecord, key: &str, now: Ts) -> Vec<JobSta
         return Vec::new();
     }
 
-    // An older version may run some of the jobs without reporting them.
     let what = format!(
         "no process has reported this or any other job of the archive since {}",
         time::show(since).to_second()
     );
     let action = format!(
-        "restart the `serve` that ran on host {} with all of its settings, and upgrade or stop any older `serve` that is elected. \
+        "restart the `serve` that ran on host {} with all of its settings. \
          If this is intended, delete the key {key} from PD's etcd",
         record.settings.host
     );

@@ -91,7 +91,7 @@ impl JobReports {
         Ok(reports)
     }
 
-    /// A record stays in place if no process follows its own, or only one of an older version.
+    /// A record stays in place if no process follows its own.
     fn of_record(record: JobRecord, is_running: bool, key: &str, now: Ts) -> Self {
         let jobs = if is_running {
             record.jobs

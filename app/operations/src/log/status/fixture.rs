@@ -22,8 +22,6 @@ pub fn report(lag_seconds: f64, code: Option<&str>) -> Vec<TaskReport> {
         shown_ranges: String::new(),
         has_keys: Some(true),
         note_of_no_keys: None,
-        unproven_ranges: Vec::new(),
-        has_unproven_keys: Some(false),
         raw_keys: None,
         archive: ArchiveState {
             recoverable: Some(RecoverableReport {

@@ -254,8 +254,8 @@ impl Retention {
             let time = time::line(new.at);
             return Err(self.states_changed(&format!("a state of {time} is needed first")));
         }
-        let defects = promises.index.states.iter().map(State::defects);
-        if !defects.eq(stored.states.iter().map(State::defects)) {
+        let defects = promises.index.states.iter().map(|state| &state.inherited);
+        if !defects.eq(stored.states.iter().map(|state| &state.inherited)) {
             return Err(self.states_changed("a new finding concerns one of them"));
         }
         Ok(())

@@ -16,9 +16,9 @@ use pitr_foundation::{json, time};
 use pitr_proto::backup::File;
 use pitr_storage::SharedStorage;
 use pitr_timeline::running::running;
-use pitr_timeline::snapshot_folders::{self, is_referring, list_path};
+use pitr_timeline::snapshot_folders::{self, list_path};
 use pitr_timeline::snapshot_head::Head;
-use pitr_timeline::{base, catalog, last_proof, references};
+use pitr_timeline::{base, catalog, last_proof};
 use tokio::time::{Instant, sleep};
 
 use crate::snapshot::backup::missing_file;
@@ -61,9 +61,6 @@ impl WrittenSnapshot {
             storage
                 .put(&format!("{folder}{name}"), bytes.into())
                 .await?;
-        }
-        if is_referring(folder) {
-            references::guard(storage, at).await?;
         }
         let written_by = format!("tikv-pitr {}", env!("CARGO_PKG_VERSION"));
         let is_own = catalog::publish_snapshot(
@@ -124,7 +121,7 @@ async fn confirm(storage: &SharedStorage, folder: &str, at: Ts) -> Result<(), Fa
     // As every reader will.
     let published = base::open(storage, folder).await?;
     refuse_missing(storage, folder, &published.files).await?;
-    if is_referring(folder) && !references::is_guarded(storage, at).await? {
+    if at < catalog::open(storage).await?.info.truncate_safepoint {
         let what = format!(
             "the archive was truncated past {} meanwhile",
             time::line(at)

@@ -66,8 +66,6 @@ pub enum Cause<'a> {
         /// Whether retries cannot help.
         is_broken: bool,
     },
-    /// An older sidecar loses keys that begin with `r`.
-    UncapturedKeys,
     /// The process has not read the archive yet.
     Loading,
     /// The task has been loading for longer than the lag limit.
@@ -170,7 +168,6 @@ impl Cause<'_> {
             Cause::NoCoordinator(_) => ("no_coordinator", Waiting),
             Cause::NoSidecar(_) => ("no_sidecar", Waiting),
             Cause::CapturedRemotely(_) => ("no_sidecar", Warning),
-            Cause::UncapturedKeys => ("uncaptured_keys", Fault),
             Cause::Loading => ("loading", Waiting),
             Cause::LoadHangs(_) => ("loading", Fault),
             Cause::Lag { .. } => ("lag", Fault),
@@ -303,7 +300,6 @@ impl Cause<'_> {
                     None => action,
                 }
             }
-            Cause::UncapturedKeys => "upgrade all sidecars; they then take a snapshot".into(),
             Cause::Loading => "wait a few seconds".into(),
             Cause::LoadHangs(_) => "see the log of `serve` for the cause".into(),
             Cause::Lag { held_by: Some(HeldBy { lock: Some(_), .. }), .. } => "commit or roll back the transaction that holds the lock, or stop its client".into(),
@@ -382,9 +378,6 @@ impl fmt::Display for Cause<'_> {
                     None => f.write_str(what),
                 }
             }
-            Cause::UncapturedKeys => f.write_str(
-                "it has keys that begin with `r`, whose changes sidecars of an older version lose",
-            ),
             Cause::Loading => f.write_str("its archive has not been read yet"),
             Cause::LoadHangs(time) => write!(
                 f,

@@ -34,7 +34,6 @@ pub struct TaskFacts<'a> {
     pub(super) stores: Vec<TaskOnStore>,
     /// All stores, with the reason if one cannot be reached.
     pub(super) tikvs: &'a [TaskOnStore],
-    pub(super) has_uncaptured_keys: bool,
     pub(super) lag_seconds: f64,
     pub(super) held_by: Option<&'a HeldBy>,
     /// Whether PD had a checkpoint before the archive was read; `None` until it was read.
@@ -67,7 +66,6 @@ impl<'a> TaskFacts<'a> {
             next_attempt: None,
             stores: task.stores.clone(),
             tikvs: &task.stores,
-            has_uncaptured_keys: task.has_unproven_keys == Some(true),
             lag_seconds: task.lag_seconds,
             held_by: task_state::first_blocker(&task.stores),
             has_flushed: Some(task.checkpoint > task.start_ts),
@@ -111,7 +109,6 @@ impl<'a> TaskFacts<'a> {
             next_attempt: task.next_attempt.as_deref(),
             stores,
             tikvs: &task.cluster.stores,
-            has_uncaptured_keys: task.cluster.has_uncaptured_keys,
             // It is measured only while the task runs.
             lag_seconds: match task.state {
                 TaskState::Running => task.lag_seconds.unwrap_or_default(),

@@ -93,7 +93,6 @@ fn assess_writers<'a>(task: &'a TaskFacts<'a>, causes: &mut Vec<Cause<'a>>) {
         StateOnStore::Known(state) => failing(Some(store), state),
         _ => None,
     }));
-    causes.extend(task.has_uncaptured_keys.then_some(Cause::UncapturedKeys));
 }
 
 fn assess_progress<'a>(task: &'a TaskFacts<'a>, limit: Duration, causes: &mut Vec<Cause<'a>>) {

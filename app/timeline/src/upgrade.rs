@@ -1,0 +1,99 @@
+//! Decides when an archive is [migrated](pitr_archive::catalog::migrate). Programs of format 1 refuse it from then on, so none of them may
+//! still be writing its log.
+
+use std::collections::HashSet;
+use std::time::Duration;
+
+use pitr_archive::Archive;
+use pitr_archive::catalog::migrate;
+use pitr_authority::election::COORDINATORS;
+use pitr_failure::{Code, Failure};
+use pitr_format::catalog::FORMAT;
+use pitr_foundation::cluster::{Cluster, members};
+use pitr_foundation::time;
+
+/// A coordinator gives up its claim when its task is stopped, but also when it hands over to another one.
+const IDLE_AFTER_RELEASE: Duration = Duration::from_secs(10 * 60);
+/// A claim that was never given up belongs to a lost cluster, or to a paused task.
+const IDLE_WITHOUT_RELEASE: Duration = Duration::from_secs(7 * 24 * 3600);
+
+/// Migrates the archive of a task for its coordinator. Returns false if that has to wait for an older `serve`.
+pub async fn for_coordinator(cluster: &Cluster, archive: &Archive) -> Result<bool, Failure> {
+    if archive.catalog().is_outdated() && find_older_serve(cluster).await?.is_some() {
+        return Ok(false);
+    }
+    run(archive).await?;
+    Ok(true)
+}
+
+/// Migrates an archive for a command that must write, unless a task is using it. Returns whether it has the current format.
+pub async fn unless_in_use(archive: &Archive) -> Result<bool, Failure> {
+    if !archive.catalog().is_outdated() {
+        return Ok(true);
+    }
+
+    // The caller may have opened it hours ago.
+    let current = Archive::open(archive.storage().clone(), archive.env().clone()).await?;
+    if current.catalog().is_outdated() && is_in_use(&current) {
+        return Ok(false);
+    }
+    run(&current).await?;
+    Ok(true)
+}
+
+/// Like [`unless_in_use`], for a change that an older program would misread.
+pub async fn require(archive: &Archive) -> Result<(), Failure> {
+    if unless_in_use(archive).await? {
+        return Ok(());
+    }
+    let what = "the archive is not migrated yet, and an older `serve` may be using it";
+    Err(Failure::new(Code::UpgradeUnfinished, what).at(&archive.info.uri))
+}
+
+/// Fails while a `serve` runs that would refuse a new archive.
+pub async fn refuse_older_serve(cluster: &Cluster) -> Result<(), Failure> {
+    let Some(process) = find_older_serve(cluster).await? else {
+        return Ok(());
+    };
+    let what = format!("{process} has an older version, which cannot write a new archive");
+    Err(Failure::new(Code::UpgradeUnfinished, what))
+}
+
+async fn run(archive: &Archive) -> Result<(), Failure> {
+    let clock = archive.env().clock.as_ref();
+    Box::pin(migrate(archive.storage().as_ref(), clock)).await?;
+    Ok(())
+}
+
+/// Commands do not need a cluster, so the claim stands in for the task.
+fn is_in_use(archive: &Archive) -> bool {
+    let Some(claim) = archive.claim().filter(|_| archive.catalog().copy.is_none()) else {
+        return false;
+    };
+    let last_progress = claim
+        .checkpoint
+        .max(archive.info.log_max.unwrap_or_default());
+    let limit = if claim.released {
+        IDLE_AFTER_RELEASE
+    } else {
+        IDLE_WITHOUT_RELEASE
+    };
+    archive.closed_at().is_none() && time::lag(time::local_now(), last_progress) < limit
+}
+
+/// Describes a running `serve` that is not known to read the current format.
+async fn find_older_serve(cluster: &Cluster) -> Result<Option<String>, Failure> {
+    let (candidates, _) = cluster.etcd.get_prefix(COORDINATORS.as_bytes()).await?;
+    let stores = members::stores(cluster).await?;
+    let mut running = members::coordinators(&cluster.etcd).await?;
+    running.extend(stores.into_iter().filter_map(|store| store.sidecar));
+
+    let older = running.iter().find(|member| member.archive_format < FORMAT);
+    if let Some(member) = older {
+        return Ok(Some(format!("the `serve` on host {}", member.host)));
+    }
+
+    let known: HashSet<_> = running.iter().map(|it| it.daemon.as_bytes()).collect();
+    let unknown = candidates.iter().find(|it| !known.contains(&it.value[..]));
+    Ok(unknown.map(|it| format!("the process {}", String::from_utf8_lossy(&it.value))))
+}
