@@ -32,7 +32,7 @@ pub fn deployment(
     ];
     for (flag, value) in [
         ("--retention", &spec.retention),
-        ("--rate-limit", &spec.rate_limit),
+        ("--ratelimit", &spec.rate_limit),
     ] {
         args.extend(value.iter().flat_map(|value| [flag, value]));
     }

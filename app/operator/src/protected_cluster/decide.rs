@@ -225,7 +225,7 @@ impl Objects<'_> {
             &self.storage.url,
             "--source",
             source,
-            "--with-base",
+            "--with-snapshot",
         ];
         if self.storage.access.credentials.is_some() {
             args.push("--send-credentials-to-tikv");

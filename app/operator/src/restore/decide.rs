@@ -75,7 +75,7 @@ fn manifest(restore: &Restore, owner: &Owner, image: &str, path: &Path) -> Value
         "point",
         "-s",
         &path.url,
-        "--restored-ts",
+        "--at",
         &spec.time,
     ]
     .map(str::to_owned)
@@ -137,7 +137,7 @@ mod tests {
         let Plan { create, status } = planned(&JobState::Absent);
         assert_eq!(
             args_of(&create.unwrap()),
-            "restore point -s s3://b/p --restored-ts 2026-11-22T10:00:00Z --volume photos --wait-for-imports 1h --as before -u new:2379 --json"
+            "restore point -s s3://b/p --at 2026-11-22T10:00:00Z --volume photos --wait-for-imports 1h --as before -u new:2379 --json"
         );
         assert_eq!(status.phase, Phase::Pending);
     }

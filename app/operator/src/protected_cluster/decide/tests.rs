@@ -136,7 +136,7 @@ fn tikv_needs_one_process_and_sidecars_one_for_each_store() {
         ["Deployment main-coordinator", "Job main-start-v1"]
     );
     assert!(args(&by_tikv, "Job").contains(
-        "--task-name ns_main -s s3://b/p --source builtin --with-base --send-credentials-to-tikv"
+        "--task-name ns_main -s s3://b/p --source builtin --with-snapshot --send-credentials-to-tikv"
     ));
     let by_sidecars = planned(&new, &facts(LogWriter::Sidecars, None, JobState::Absent));
     assert_eq!(
