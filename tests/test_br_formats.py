@@ -195,15 +195,15 @@ class Snapshots(WithCluster):
     def test_the_export_of_a_snapshot_that_was_made_of_the_archive(self) -> None:
         url, export = f"local://{self.archive}", self.place.path("export")
         sidecar = Sidecar(self.place, self.cluster, url)
-        self.verb("log", "start", "--task-name", "demo", "-s", url, "--with-base")
+        self.verb("log", "start", "--task-name", "demo", "-s", url, "--with-snapshot")
         sidecar.start()
         # The same value again: the rows stay equal, and our own code has to write their file.
         key = b"val/000256"
         ts = self.write(key, self.client.call("KvGet", key, key=key, version=self.client.now()).value)
         sidecar.wait_checkpoint(ts)
-        made = json.loads(self.place.tikv_pitr("base", "make", "-s", url, "--at", ts, "--json"))
+        made = json.loads(self.place.tikv_pitr("snapshot", "create", "--from-archive", "-s", url, "--at", ts, "--json"))
         self.assertGreater(made["files"], made["referenced_files"], made)
-        self.place.tikv_pitr("base", "export", "-s", url, "--to", f"local://{export}")
+        self.place.tikv_pitr("snapshot", "export", "-s", url, "--to", f"local://{export}")
         self.assert_is_like_that_of_br(export)
 
 

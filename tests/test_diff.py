@@ -72,7 +72,7 @@ class Diff(unittest.TestCase):
             sidecar.wait_checkpoint(end)
 
             def diff(*flags):
-                out = place.tikv_pitr("diff", "--from", start, "--to", end, "-s", archive, "--json", *flags)
+                out = place.tikv_pitr("diff", "--since", start, "--until", end, "-s", archive, "--json", *flags)
                 return [json.loads(line) for line in out.splitlines()]
 
             *lines, total = diff("--volume", "photos")

@@ -4,7 +4,7 @@
 //! "tikv-pitr snapshot 1\n"  brpb.BackupMeta  SHA-256 of all before
 //! ```
 //!
-//! BR would look for the files in the wrong place, so the object is none that it reads. `base export` writes a copy for BR.
+//! BR would look for the files in the wrong place, so the object is none that it reads. `snapshot export` writes a copy for BR.
 
 use bytes::Bytes;
 

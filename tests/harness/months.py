@@ -106,7 +106,7 @@ class Months:
             self.seconds += step
 
     def start_log(self, prefix: str = KEY_PREFIX) -> None:
-        self.run("log", "start", "-u", self.cluster.pd, "--task-name", "months", "--prefix", prefix, "--with-base", *self.key_flags)
+        self.run("log", "start", "-u", self.cluster.pd, "--task-name", "months", "--prefix", prefix, "--with-snapshot", *self.key_flags)
 
     def serve(self, *flags: object, program: object = None) -> None:
         self.process = self.place.spawn("serve", program or self.program, "serve", "--config", self.sidecar.config, *flags)

@@ -8,7 +8,7 @@ use serde::Serialize;
 /// Snapshots that a line of text names.
 const MAX_NAMED: usize = 3;
 
-/// How `base make` made a snapshot.
+/// How `snapshot create --from-archive` made a snapshot.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 pub struct Derivation {
     /// Its moment.

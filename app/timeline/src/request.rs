@@ -56,7 +56,7 @@ pub enum RequestedTime {
 }
 
 impl RequestedTime {
-    /// The form of `--restored-ts`.
+    /// The form of `--at`.
     pub fn of(point: Option<&Point>) -> Self {
         match point {
             Some(Point::Tso(_) | Point::Instant(_)) => Self::Absolute,

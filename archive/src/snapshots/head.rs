@@ -23,7 +23,7 @@ pub struct Head {
     pub ts: u64,
     /// The keys: hex, an empty bound is none.
     ranges: Vec<(String, String)>,
-    /// If `base make` made it: the moment of the snapshot with which that began, or 0 if the log had everything.
+    /// If `snapshot create --from-archive` made it: the moment of the snapshot with which that began, or 0 if the log had everything.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub made_from: Option<u64>,
     /// With `made_from`: its log was proven for the keys that begin with `r` too. Older versions did not check that.

@@ -26,7 +26,7 @@ pub struct Snapshot {
     pub bytes: u64,
     /// Whether a restore of the log can begin with it.
     pub state: SnapshotState,
-    /// Of what it was made, if `base make` made it.
+    /// Of what it was made, if `snapshot create --from-archive` made it.
     pub derivation: Option<Derivation>,
     /// When the cluster was last read for it; zero if it never was, or if that is not known.
     pub read_until: Ts,

@@ -40,7 +40,7 @@ pub struct Args {
     /// the GC safepoint. Default: now.
     #[arg(
         long,
-        alias = "backupts",
+        visible_alias = "backupts",
         value_name = "TIME",
         allow_hyphen_values = true
     )]

@@ -48,7 +48,7 @@ pub(super) struct CompletenessReport {
     /// Long-term states that are missing or damaged.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     damaged_states: Vec<String>,
-    /// The snapshots that `base make` made, and of what, oldest first.
+    /// The snapshots that `snapshot create --from-archive` made, and of what, oldest first.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     made_snapshots: Vec<Derivation>,
     /// All moments that can be restored from this archive, in stretches; absent where only one restore was looked at.

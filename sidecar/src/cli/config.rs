@@ -83,15 +83,11 @@ pub fn check(args: FileArgs) -> Outcome {
 pub fn show(args: FileArgs) -> Outcome {
     let refused = |error: ConfigError| bad(&args.config, &error);
     let text = config::read(&args.config).map_err(refused)?;
-    let current = Shown {
+    let report = Shown {
         file: args.config.display().to_string(),
         settings: effective::of_file(&text).map_err(refused)?,
     };
-    let report = Shown {
-        file: current.file.clone(),
-        settings: effective::with_aliases(current.settings.clone()),
-    };
-    args.output.show(&report, || table(&current))?;
+    args.output.show(&report, || table(&report))?;
     Ok(Exit::Ok)
 }
 

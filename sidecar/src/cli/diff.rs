@@ -44,7 +44,6 @@ pub struct Args {
     /// `today` or `yesterday`.
     #[arg(
         long = "since",
-        alias = "from",
         value_name = "TIME",
         allow_hyphen_values = true
     )]
@@ -52,7 +51,6 @@ pub struct Args {
     /// End of the comparison, in the same formats. Default: `latest`, or now with `--deleted`.
     #[arg(
         long = "until",
-        alias = "to",
         value_name = "TIME",
         allow_hyphen_values = true
     )]

@@ -55,8 +55,6 @@ pub fn schemas() -> Vec<(&'static str, Schema)> {
         ("archive-find", schema::<archive::record::Record>()),
         ("archive-ls", schema::<archive::ls::Report>()),
         ("archive-stat", schema::<archive::stat::Report>()),
-        ("base-export", schema::<ExportedSnapshot>()),
-        ("base-make", schema::<MadeSnapshot>()),
         ("check", schema::<CheckReport>()),
         ("completions", schema::<completions::Report>()),
         ("config-check", schema::<config::Checked>()),
@@ -259,7 +257,7 @@ mod tests {
 
     /// Appends the section of a command, and those of its subcommands.
     fn describe(command: &clap::Command, page: &mut String) {
-        let is_listed = |sub: &&clap::Command| !sub.is_hide_set() && sub.get_name() != "help";
+        let is_listed = |sub: &&clap::Command| sub.get_name() != "help";
         if let Some(examples) = command.get_after_help() {
             let name = command
                 .get_bin_name()
@@ -283,6 +281,8 @@ mod tests {
                 let short = arg
                     .get_short()
                     .map_or(String::new(), |short| format!("`-{short}`, "));
+                let aliases = arg.get_visible_aliases().unwrap_or_default();
+                let aliases: String = aliases.iter().map(|name| format!(", `--{name}`")).collect();
                 let help = arg.get_long_help().or(arg.get_help()).unwrap().to_string();
                 let defaults = arg
                     .get_default_values()
@@ -292,7 +292,7 @@ mod tests {
                     .map(|value| format!(" (default: `{}`)", value.display()))
                     .collect();
                 *page += &format!(
-                    "| {short}`{arg}` | {}{default} |\n",
+                    "| {short}`{arg}`{aliases} | {}{default} |\n",
                     help.replace('\n', " ").replace('|', "\\|")
                 );
             }
@@ -324,10 +324,7 @@ mod tests {
                 .get_after_help()
                 .map(ToString::to_string)
                 .unwrap_or_default();
-            let own = format!(
-                "tikv-pitr-{}",
-                name.replace("base-export", "snapshot-export")
-            );
+            let own = format!("tikv-pitr-{name}");
             !examples.starts_with("Examples:\n") || !examples.replace(' ', "-").contains(&own)
         });
         assert_eq!(
@@ -349,6 +346,18 @@ mod tests {
             match sub.has_subcommands() {
                 true => verbs(sub, &path, found),
                 false => found.push((path, sub.clone())),
+            }
+        }
+    }
+
+    #[test]
+    fn the_help_shows_every_name_of_a_flag() {
+        let mut found = Vec::new();
+        verbs(&super::super::Cli::command(), "", &mut found);
+        for (name, verb) in found {
+            for flag in verb.get_arguments() {
+                let hidden = flag.get_aliases().unwrap_or_default();
+                assert!(hidden.is_empty(), "{name}: {hidden:?}");
             }
         }
     }

@@ -27,7 +27,7 @@ pub struct Args {
     /// time, a TSO, `latest`, or the name of a pin or a long-term state. Default: `latest`.
     #[arg(
         long,
-        alias = "restored-ts",
+        visible_alias = "restored-ts",
         value_name = "TIME",
         allow_hyphen_values = true
     )]

@@ -92,12 +92,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_visible_command_is_in_exactly_one_group() {
+    fn every_command_is_in_exactly_one_group() {
         let program = crate::cli::Cli::command();
-        let visible = program
-            .get_subcommands()
-            .filter(|command| !command.is_hide_set());
-        let mut visible: Vec<_> = visible.map(Command::get_name).collect();
+        let mut visible: Vec<_> = program.get_subcommands().map(Command::get_name).collect();
         let mut grouped: Vec<_> = GROUPS
             .iter()
             .flat_map(|(_, names)| *names)

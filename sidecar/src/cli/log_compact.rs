@@ -28,7 +28,7 @@ pub struct Args {
     #[arg(long, value_name = "SHARE")]
     cpu_limit: Option<Percent>,
     /// Limit on the average data transferred per second: a number of MiB, or a size such as `500KiB`. Default: no limit.
-    #[arg(long, alias = "rate-limit", value_name = "RATE", value_parser = crate::cli::args::rate)]
+    #[arg(long, value_name = "RATE", value_parser = crate::cli::args::rate)]
     ratelimit: Option<u64>,
     /// Limit on storage requests per second. Default: no limit.
     #[arg(long, value_name = "N", hide_short_help = true)]

@@ -26,7 +26,7 @@ pub struct Args {
     task: TaskArgs,
     /// Resume even if GC has removed history that the log needs. The log continues from now in the same archive, and `serve` takes a new
     /// snapshot. Points in time in the gap cannot be restored.
-    #[arg(long = "accept-gaps", alias = "accept-gap")]
+    #[arg(long = "accept-gaps")]
     accept_gap: bool,
     #[command(flatten)]
     unsafe_version: UnsafeVersionArgs,

@@ -84,7 +84,7 @@ pub struct Args {
     #[arg(long)]
     send_credentials_to_tikv: bool,
     /// Also take a snapshot, so that data from before the log can be restored. Run the command again to finish an interrupted snapshot.
-    #[arg(long = "with-snapshot", alias = "with-base")]
+    #[arg(long = "with-snapshot")]
     with_base: bool,
     /// MiB per second that each store may write for the snapshot. Default: no limit.
     #[arg(
@@ -132,7 +132,7 @@ pub(super) struct Report {
     /// What a look for RawKV data saw; absent where TiKV keeps it apart (API V2).
     #[serde(skip_serializing_if = "Option::is_none")]
     raw_keys: Option<RawKeys>,
-    /// The snapshot that was taken with `--with-base`; absent without one.
+    /// The snapshot that was taken with `--with-snapshot`; absent without one.
     #[serde(skip_serializing_if = "Option::is_none")]
     base: Option<SnapshotReport>,
     /// What the caller should read.

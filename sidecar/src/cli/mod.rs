@@ -7,7 +7,6 @@ mod args;
 mod argument_secrets;
 mod backup_txn;
 mod base_export;
-mod base_make;
 mod check;
 mod command_line;
 mod completeness_report;
@@ -67,6 +66,7 @@ mod result_file;
 mod scan;
 mod serve;
 mod snapshot_create;
+mod snapshot_from_archive;
 mod snapshot_list;
 mod speed_test;
 mod standby;
@@ -148,9 +148,6 @@ enum Verb {
     /// Create, list and export the snapshots of an archive.
     #[command(subcommand)]
     Snapshot(SnapshotVerb),
-    /// Earlier names of `snapshot create --from-archive` and `snapshot export`.
-    #[command(subcommand, hide = true)]
-    Base(BaseVerb),
     /// Restore a cluster or a JuiceFS volume to a point in time.
     #[command(subcommand)]
     Restore(RestoreVerb),
@@ -287,14 +284,6 @@ enum SnapshotVerb {
 }
 
 #[derive(Debug, Subcommand)]
-enum BaseVerb {
-    /// Create a snapshot from the previous one and the log.
-    Make(base_make::Args),
-    /// Copy a snapshot out of an archive, for `br restore txn`.
-    Export(Box<base_export::Args>),
-}
-
-#[derive(Debug, Subcommand)]
 enum RestoreVerb {
     /// Restore an archive to a point in time.
     Point(Box<restore_point::Args>),
@@ -416,11 +405,10 @@ async fn dispatch(verb: Verb) -> Outcome {
         Verb::Snapshot(SnapshotVerb::Create(args)) => {
             interruptible(|| snapshot_create::run(*args)).await
         }
-        Verb::Base(BaseVerb::Make(args)) => interruptible(|| base_make::run(args)).await,
         Verb::Snapshot(SnapshotVerb::List(args)) => {
             interruptible(|| snapshot_list::run(args)).await
         }
-        Verb::Snapshot(SnapshotVerb::Export(args)) | Verb::Base(BaseVerb::Export(args)) => {
+        Verb::Snapshot(SnapshotVerb::Export(args)) => {
             interruptible(|| base_export::run(*args)).await
         }
         Verb::Restore(RestoreVerb::Txn(args)) => boxed(|| restore_txn::run(args)).await,

@@ -25,7 +25,6 @@ pub(super) struct PastArgs {
     /// The `tables` commands also accept a backup of `br backup full`, or a folder with several.
     #[arg(
         long = "snapshot",
-        alias = "base",
         value_name = "URL",
         hide_short_help = true
     )]

@@ -66,7 +66,7 @@ pub struct Args {
     /// TSO, `latest`, or the name of a pin or a long-term state. Default: `latest`.
     #[arg(
         long,
-        alias = "restored-ts",
+        visible_alias = "restored-ts",
         value_name = "TIME",
         allow_hyphen_values = true
     )]
@@ -79,7 +79,6 @@ pub struct Args {
     /// the archive at or before the point in time.
     #[arg(
         long = "snapshot",
-        alias = "base",
         value_name = "URL",
         conflicts_with = "log_only",
         hide_short_help = true
@@ -114,7 +113,6 @@ pub struct Args {
     /// only print the plan.
     #[arg(
         long = "remove-volume",
-        alias = "abort",
         requires = "volume",
         hide_short_help = true
     )]

@@ -17,7 +17,7 @@ use pitr_operations::snapshot::due;
 use super::args::{OutputArgs, PdArgs};
 use super::key_args::KeyArgs;
 use super::verify_restore::RoomArgs;
-use super::{Outcome, backup_txn, base_make};
+use super::{Outcome, backup_txn, snapshot_from_archive};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -64,7 +64,7 @@ pub struct Args {
 pub async fn run(args: Args) -> Outcome {
     if let Some(url) = args.storage.as_ref().filter(|_| args.from_archive) {
         let archive = args.keys.attach_to(url)?;
-        let making = base_make::make(&archive, args.at.as_deref(), &args.room, args.output);
+        let making = snapshot_from_archive::make(&archive, args.at.as_deref(), &args.room, args.output);
         return Box::pin(making).await;
     }
     let cluster = args.pd.connect().await?;

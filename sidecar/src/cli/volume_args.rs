@@ -48,7 +48,6 @@ pub(super) struct Interval {
     /// Start of the search: a date and time, `20:48`, `-10m`, `yesterday`, Unix time, a TSO. Default: the earliest restorable time.
     #[arg(
         long = "since",
-        alias = "from",
         value_name = "TIME",
         allow_hyphen_values = true
     )]
@@ -56,7 +55,6 @@ pub(super) struct Interval {
     /// End of the search. Default: now.
     #[arg(
         long = "until",
-        alias = "to",
         value_name = "TIME",
         allow_hyphen_values = true,
         hide_short_help = true

@@ -160,7 +160,7 @@ fn ls_lists_every_object_and_a_window_hides_only_what_lies_outside() {
         paths.collect::<Vec<_>>()
     };
     assert_eq!(list(&[]), archive.objects(""));
-    let before = list(&["--to", "2020-01-01T00:00:00Z"]);
+    let before = list(&["--until", "2020-01-01T00:00:00Z"]);
     assert!(
         before.iter().all(|path| !path.ends_with(".log")),
         "{before:?}"
@@ -170,14 +170,14 @@ fn ls_lists_every_object_and_a_window_hides_only_what_lies_outside() {
         "{before:?}"
     );
     assert_eq!(
-        list(&["--from", "2020-01-01T00:00:00Z"]),
+        list(&["--since", "2020-01-01T00:00:00Z"]),
         archive.objects("")
     );
-    let until_first = list(&["--to", "470630701673742338"]);
+    let until_first = list(&["--until", "470630701673742338"]);
     let logs = until_first.iter().filter(|path| path.ends_with(".log"));
     assert_eq!(logs.count(), 1, "{until_first:?}");
-    run(&archive, &["ls", "--from", "-1s", "--to", "-2s"]).fails_with(2, &["PITR1002"]);
-    run(&archive, &["ls", "--from", "noon"]).fails_with(2, &["noon"]);
+    run(&archive, &["ls", "--since", "-1s", "--until", "-2s"]).fails_with(2, &["PITR1002"]);
+    run(&archive, &["ls", "--since", "noon"]).fails_with(2, &["noon"]);
     let text = run(&archive, &["ls"]);
     assert_eq!(text.stdout.lines().count(), archive.objects("").len() + 1);
 }
@@ -259,7 +259,7 @@ fn find_shows_every_record_of_a_key_in_all_spellings_and_within_a_window() {
             }
             let one = rows[0].3.to_string();
             let spelling = format!("hex:{}", rows[0].2);
-            let within = found(&archive, &spelling, &["--from", &one, "--to", &one]);
+            let within = found(&archive, &spelling, &["--since", &one, "--until", &one]);
             let expected = rows.iter().filter(|row| row.3 == rows[0].3).count();
             assert_eq!(within.len(), expected);
         }

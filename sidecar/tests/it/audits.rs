@@ -149,7 +149,7 @@ fn a_derived_snapshot_that_has_lost_its_head_does_not_pass_for_one_of_the_cluste
     scene.cluster.wait_checkpoint(scene.client.now());
 
     let url = scene.archive.url();
-    let derived = tikv_pitr(&["base", "make", "-s", &url, "--json"]).json();
+    let derived = tikv_pitr(&["snapshot", "create", "--from-archive", "-s", &url, "--json"]).json();
     let heads = ["bases", "tikv-pitr/bases"].map(|folder| {
         let head = format!("{folder}/{}/tikv-pitr/snapshot.json", derived["at"]["tso"]);
         std::fs::remove_file(scene.archive.dir().join(head))

@@ -171,7 +171,7 @@ fn a_volume_of_yesterday_stands_beside_the_living_one_and_its_log_knows_that_it_
 
     // No log has the removal either, so that another snapshot is needed.
     let before = client.now().get();
-    bring_back(source, archive, &["--abort", "--yes"]).json();
+    bring_back(source, archive, &["--remove-volume", "--yes"]).json();
     client.put(b"other", b"4");
     source.wait_checkpoint(client.now());
     let found = gaps().shown();
@@ -276,7 +276,7 @@ fn interrupt_and_repeat(mut living: Living) {
     living.source.wait_checkpoint(living.at);
     let (source, archive) = (&living.source, &living.archive);
     let at = living.at.to_string();
-    bring_back(source, archive, &["--abort"]).fails_with(10, &["PITR1513"]);
+    bring_back(source, archive, &["--remove-volume"]).fails_with(10, &["PITR1513"]);
     killed(&living, &proxy, &at);
     let other = living.at.prev().to_string();
     let refusal = ["PITR1514", &format!("{at}` selects the original one")];
@@ -298,16 +298,16 @@ fn interrupt_and_repeat(mut living: Living) {
     let foreign = br#"{"Name":"a","UUID":"formatted since"}"#;
     let setting = scan(source, "622D31FD73:622D31FD74");
     living.client.put(b"b-1\xFDsetting", foreign);
-    bring_back(source, archive, &["--abort"]).fails_with(10, &["PITR1513", "formatted since"]);
+    bring_back(source, archive, &["--remove-volume"]).fails_with(10, &["PITR1513", "formatted since"]);
     assert_eq!(scan(source, RANGE_OF_B)["keys"], 64);
     living.client.put(b"b-1\xFDsetting", &volume(2)[60].1);
     assert_eq!(
         scan(source, "622D31FD73:622D31FD74")["digest"],
         setting["digest"]
     );
-    let remove = ["--abort", "--yes"];
+    let remove = ["--remove-volume", "--yes"];
     bring_back(source, archive, &remove).fails_with(11, &["PITR1518", "setting"]);
-    let remove_anyway = ["--abort", "--yes", "--discard-changes"];
+    let remove_anyway = ["--remove-volume", "--yes", "--discard-changes"];
     assert_eq!(bring_back(source, archive, &remove_anyway).code, 0);
     assert_eq!(scan(source, RANGE_OF_B)["keys"], 0);
 
@@ -346,7 +346,7 @@ fn a_volume_that_was_destroyed_and_formatted_anew_needs_a_word_from_the_operator
     ran.fails_with(11, &["PITR1515", "\\\"a\\\""]);
     let url = living.archive.url();
     // A snapshot would have the files of both for ever.
-    tikv_pitr(&["base", "make", "-s", &url, "--json"]).fails_with(11, &["PITR1515"]);
+    tikv_pitr(&["snapshot", "create", "--from-archive", "-s", &url, "--json"]).fails_with(11, &["PITR1515"]);
     let verb = [
         "restore",
         "point",
@@ -492,7 +492,7 @@ fn nothing_is_ingested_next_to_live_data_on_a_version_where_that_is_unsafe() {
             (&true.into(), &64.into())
         );
         assert_eq!(
-            bring_back(&live.source, &live.archive, &["--abort", "--yes"]).code,
+            bring_back(&live.source, &live.archive, &["--remove-volume", "--yes"]).code,
             0
         );
         assert_eq!(

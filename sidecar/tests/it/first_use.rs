@@ -23,7 +23,7 @@ fn diff_from_before_the_archive_starts_at_its_earliest_point() {
         .proven_empty()
         .sealed();
     let url = archive.url();
-    let diff = |from: &str| tikv_pitr(&["diff", "--count", "--from", from, "-s", &url]);
+    let diff = |from: &str| tikv_pitr(&["diff", "--count", "--since", from, "-s", &url]);
     let (early, exact) = (
         diff("2020-01-01T00:00:00Z"),
         diff(&archive.start_ts.to_string()),
@@ -53,7 +53,7 @@ fn an_export_into_the_archive_is_refused() {
     let archive = with_snapshot();
     let url = archive.storage.url();
     let inside = format!("{url}/copy");
-    tikv_pitr(&["base", "export", "-s", &url, "--to", &inside])
+    tikv_pitr(&["snapshot", "export", "-s", &url, "--to", &inside])
         .fails_with(11, &["inside the archive"]);
     assert!(!archive.storage.dir().join("copy").exists());
 }

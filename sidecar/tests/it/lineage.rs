@@ -116,7 +116,7 @@ fn nothing_is_merged_after_a_rollback_of_cluster_and_archive() {
         }
         copy(&archive.url(), &second.url()).fails_with(11, &["PITR1417", "rollback"]);
         assert_eq!(data(), copied);
-        tikv_pitr(&["scan", "-s", &archive.url(), "--base", &base])
+        tikv_pitr(&["scan", "-s", &archive.url(), "--snapshot", &base])
             .fails_with(11, &["different histories"]);
         assert_eq!(repair(&archive, &second).json()["repaired_objects"], 0);
         assert_eq!(

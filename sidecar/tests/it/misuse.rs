@@ -30,7 +30,7 @@ fn help(words: &[String]) -> String {
 
 /// Every verb that does something: its words and its help page.
 fn verbs() -> Vec<(Vec<String>, String)> {
-    let (mut found, mut open) = (Vec::new(), vec![Vec::new(), vec!["base".to_owned()]]);
+    let (mut found, mut open) = (Vec::new(), vec![Vec::<String>::new()]);
     while let Some(words) = open.pop() {
         let page = help(&words);
         let (heading, end) = if words.is_empty() {

@@ -126,7 +126,7 @@ fn a_table_that_br_restored_is_missing_from_its_log_until_the_next_snapshot() {
     br_restored(&archive, begin, Some(end));
 
     source
-        .log_start_with(&archive.url(), &["--with-base"])
+        .log_start_with(&archive.url(), &["--with-snapshot"])
         .json();
     source.wait_checkpoint(client.now());
     let after = restore(&archive, &[]).json();

@@ -56,7 +56,7 @@ fn printed_keys_are_accepted_by_every_command_that_takes_a_key() {
 }
 
 #[test]
-fn printed_times_are_accepted_by_at_and_by_its_released_name() {
+fn printed_times_are_accepted_by_at_and_by_the_flag_of_br() {
     let archive = GoldenArchive::with_head("log-basic")
         .proven_empty()
         .sealed();

@@ -191,14 +191,14 @@ fn a_task_whose_history_went_while_it_was_paused_is_not_resumed() {
     // One need not try, to learn it.
     let status = cluster.run(&["log", "status"]);
     status.fails_with(22, &["PITR1310"]);
-    assert!(status.stdout.contains("--accept-gap"), "{}", status.stdout);
+    assert!(status.stdout.contains("--accept-gaps"), "{}", status.stdout);
 
     let accept = [
         "log",
         "resume",
         "--task-name",
         "t",
-        "--accept-gap",
+        "--accept-gaps",
         "--json",
     ];
     let resumed = cluster.run(&accept).json();

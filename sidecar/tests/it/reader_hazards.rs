@@ -28,7 +28,7 @@ enum Answer {
     Text(&'static str),
 }
 
-/// `base make` is the last one, because it changes what the others read.
+/// `snapshot create --from-archive` is the last one, because it changes what the others read.
 const READERS: [Reader; 10] = [
     Reader {
         name: "restore point",
@@ -76,8 +76,8 @@ const READERS: [Reader; 10] = [
         answer: Answer::Text("\"keys\": 2"),
     },
     Reader {
-        name: "base make",
-        read: |archive, at| archive.run(&["base", "make", "--at", at]),
+        name: "snapshot create",
+        read: |archive, at| archive.run(&["snapshot", "create", "--from-archive", "--at", at]),
         answer: Answer::Digest,
     },
 ];
@@ -105,7 +105,7 @@ fn restore_into_directory(archive: &Modelled, at: &str) -> Ran {
 fn diff(archive: &Modelled, at: &str) -> Ran {
     // The first flush after the snapshot.
     let from = Ts::compose(archive.world.start.physical_ms() + 6_000, 0);
-    archive.run(&["diff", "--from", &from.to_string(), "--to", at])
+    archive.run(&["diff", "--since", &from.to_string(), "--until", at])
 }
 
 enum Expected {
@@ -242,7 +242,7 @@ fn a_range_delete_that_may_have_happened_by_then_is_unverified() {
     };
     // One takes no time, and the other refuses.
     let expected = Expected::Unverified("a range of keys was deleted");
-    assert_readers_agree(hazard, &expected, &["volumes", "base make"]);
+    assert_readers_agree(hazard, &expected, &["volumes", "snapshot create"]);
 }
 
 #[test]
@@ -252,7 +252,7 @@ fn a_rounded_tso_is_refused() {
         Ts::new(committed.get() + 64)
     };
     // One takes no time, and the others deliver no data.
-    let except = ["volumes", "verify restore", "base make"];
+    let except = ["volumes", "verify restore", "snapshot create"];
     assert_readers_agree(hazard, &Expected::Refusal("looks rounded"), &except);
 }
 

@@ -58,10 +58,10 @@ impl Protected {
     }
 }
 
-/// Gives `log start --with-base`; `None` if the archive has a snapshot that will do.
+/// Gives `log start --with-snapshot`; `None` if the archive has a snapshot that will do.
 fn take_snapshot(source: &Cluster, archive: &Storage) -> Option<Ts> {
     let started = source
-        .log_start_with(&archive.url(), &["--with-base"])
+        .log_start_with(&archive.url(), &["--with-snapshot"])
         .json();
     started["base"]["at"]["tso"].as_u64().map(Ts::new)
 }

@@ -85,7 +85,7 @@ fn restore_made_snapshot(pairs: &[(Vec<u8>, Vec<u8>)]) -> (Cluster, Ran) {
     pairs.iter().for_each(|(key, value)| client.put(key, value));
     source.wait_checkpoint(client.now());
     sidecar.stop();
-    tikv_pitr(&["base", "make", "-s", &archive.url(), "--json"]).json();
+    tikv_pitr(&["snapshot", "create", "--from-archive", "-s", &archive.url(), "--json"]).json();
     let url = Bucket::of(archive.dir()).url();
     let ran = target.run(&["restore", "point", "--json", "-s", &url]);
     assert_eq!(ran.json()["verified"], true);
@@ -140,7 +140,7 @@ fn a_volume_that_the_archive_does_not_have_is_refused_with_those_that_it_has_or_
     // It is in the snapshot alone.
     format("archive");
     let url = archive.url();
-    source.log_start_with(&url, &["--with-base"]).json();
+    source.log_start_with(&url, &["--with-snapshot"]).json();
     let sidecar = Sidecar::start(&source);
     format("gone");
     format("photos");
@@ -198,7 +198,7 @@ fn a_restored_volume_is_removed_on_request_and_while_nobody_uses_it() {
             &target,
             &archives.log,
             "photos",
-            &[&["--abort"], more].concat(),
+            &[&["--remove-volume"], more].concat(),
         )
     };
     let restore = || restore_volume(&target, &archives.log, "photos", &[]).json();

@@ -55,7 +55,7 @@ fn a_truncation_leaves_what_each_kept_moment_needs_and_says_first_what_goes() {
     };
     let snapshot = || {
         let taken =
-            source.log_start_with(&url, &["--with-base"]).json()["base"]["at"]["tso"].as_u64();
+            source.log_start_with(&url, &["--with-snapshot"]).json()["base"]["at"]["tso"].as_u64();
         Ts::new(taken.unwrap())
     };
     let early = write(1);

@@ -34,7 +34,7 @@ impl Regions {
         let first = regions.find(key.as_bytes());
         let first = first.map(|region| regions.context(region));
         store.split(first.as_ref(), cuts).unwrap();
-        let started = source.log_start_with(&archive.url(), &["--with-base"]);
+        let started = source.log_start_with(&archive.url(), &["--with-snapshot"]);
         let first = Ts::new(started.json()["base"]["at"]["tso"].as_u64().unwrap());
         let sidecar = Sidecar::start(&source);
         Regions {
@@ -103,7 +103,7 @@ impl Regions {
 }
 
 fn make(url: &str, at: Ts) -> Ran {
-    tikv_pitr(&["base", "make", "-s", url, "--at", &at.to_string(), "--json"])
+    tikv_pitr(&["snapshot", "create", "--from-archive", "-s", url, "--at", &at.to_string(), "--json"])
 }
 
 fn restore(target: &Cluster, archive: &Storage, at: Ts) -> Ran {
@@ -260,7 +260,7 @@ fn a_file_that_is_gone_is_reported_and_no_restore_leaves_it_out() {
     let refused = restore(&target, &regions.archive, at);
     refused.fails_with(2, &["PITR1502", name, "othing was written"]);
     let copy = Storage::new();
-    let export = ["base", "export", "-s", &url, "--to", &copy.url(), "--json"];
+    let export = ["snapshot", "export", "-s", &url, "--to", &copy.url(), "--json"];
     tikv_pitr(&export).fails_with(20, &[name]);
     assert!(!copy.dir().join("backupmeta").exists());
 
@@ -301,7 +301,7 @@ fn a_copy_needs_no_other_snapshot_and_is_continued() {
     assert!(notes.any(|folder| folder.join("tikv-pitr/restored-files").exists()));
     let copy = Storage::new();
     let (from, to) = (regions.archive.url(), copy.url());
-    let export = || tikv_pitr(&["base", "export", "-s", &from, "--to", &to, "--json"]);
+    let export = || tikv_pitr(&["snapshot", "export", "-s", &from, "--to", &to, "--json"]);
     let exported = export().json();
     assert_eq!(exported["files_there"], 0);
     let lost = files(copy.dir()).pop().unwrap();
@@ -321,7 +321,7 @@ fn a_copy_needs_no_other_snapshot_and_is_continued() {
     let next = regions.change(&[5]);
     regions.make(next);
     export().fails_with(11, &["PITR1701", "another snapshot"]);
-    let archive = ["base", "export", "-s", &from, "--to", &from, "--json"];
+    let archive = ["snapshot", "export", "-s", &from, "--to", &from, "--json"];
     tikv_pitr(&archive).fails_with(11, &["PITR1701", "not empty"]);
 }
 
@@ -331,9 +331,9 @@ fn a_sidecar_makes_a_snapshot_of_the_archive_once_the_log_has_grown_enough() {
     let client = Client::of(&source);
     client.put(b"k", &[1; 1000]);
     source
-        .log_start_with(&archive.url(), &["--with-base"])
+        .log_start_with(&archive.url(), &["--with-snapshot"])
         .json();
-    let sidecar = Sidecar::start_with(&source, "base-make-after = \"50%\"\n");
+    let sidecar = Sidecar::start_with(&source, "snapshot-from-archive-after = \"50%\"\n");
     let mut random = 1_u64;
     let value = std::iter::repeat_with(|| {
         random = random

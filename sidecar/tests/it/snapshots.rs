@@ -52,7 +52,7 @@ fn a_cluster_that_held_data_before_its_log_comes_back_whole_from_a_snapshot_and_
     for at in [taken_at, at, last] {
         let (target, ran) = restore(
             &archive,
-            &["--base", &url, "--restored-ts", &at.to_string()],
+            &["--snapshot", &url, "--restored-ts", &at.to_string()],
         );
         let restored = ran.json();
         assert_eq!(restored["verified"], true, "{restored}");
@@ -61,7 +61,7 @@ fn a_cluster_that_held_data_before_its_log_comes_back_whole_from_a_snapshot_and_
         assert_eq!(target.scan_digest(at), source.scan_digest(at));
     }
     let early = taken_at.prev().to_string();
-    restore(&archive, &["--base", &url, "--restored-ts", &early])
+    restore(&archive, &["--snapshot", &url, "--restored-ts", &early])
         .1
         .fails_with(2, &["PITR1501"]);
 
@@ -150,7 +150,7 @@ fn an_interrupted_snapshot_for_which_gc_cannot_be_held_any_more_is_not_resumed()
     client.write(&load(1));
     backup(&source, &base, &[]).json();
     let url = archive.url();
-    let started = source.log_start_with(&url, &["--with-base"]).json();
+    let started = source.log_start_with(&url, &["--with-snapshot"]).json();
     let interrupted = started["base"]["at"]["tso"].as_u64().unwrap();
     // As processes leave them that were killed before the end.
     std::fs::remove_file(base.dir().join("backupmeta")).unwrap();
@@ -169,7 +169,7 @@ fn an_interrupted_snapshot_for_which_gc_cannot_be_held_any_more_is_not_resumed()
 
     let refused = backup(&source, &base, &[]);
     refused.fails_with(22, &["PITR1310", "GC can no longer be blocked"]);
-    let taken = source.log_start_with(&url, &["--with-base"]).json();
+    let taken = source.log_start_with(&url, &["--with-snapshot"]).json();
     assert_eq!(taken["base"]["resumed"], false, "{taken}");
     assert!(taken["base"]["at"]["tso"].as_u64().unwrap() > interrupted);
 }
@@ -193,7 +193,7 @@ fn a_snapshot_that_another_process_finishes_first_is_no_failure() {
     let client = Client::of(&source);
     client.write(&load(1));
     let url = archive.url();
-    let started = source.log_start_with(&url, &["--with-base"]).json();
+    let started = source.log_start_with(&url, &["--with-snapshot"]).json();
     let at = started["base"]["at"]["tso"].as_u64().unwrap();
     // The snapshot is unfinished when this process decides to resume it.
     let list = archive.dir().join(format!("bases/{at}/backupmeta"));
@@ -207,7 +207,7 @@ fn a_snapshot_that_another_process_finishes_first_is_no_failure() {
         let found = client.ask(|_| due::find_due(&cluster, &request, None));
         found.unwrap().unwrap()
     });
-    let finished = source.log_start_with(&url, &["--with-base"]).json();
+    let finished = source.log_start_with(&url, &["--with-snapshot"]).json();
     assert_eq!(finished["base"]["at"]["tso"], at);
 
     let progress = Progress::default();
@@ -226,7 +226,7 @@ fn a_damaged_snapshot_that_another_process_published_first_is_no_success() {
     let client = Client::of(&source);
     client.write(&load(1));
     let url = archive.url();
-    let started = source.log_start_with(&url, &["--with-base"]).json();
+    let started = source.log_start_with(&url, &["--with-snapshot"]).json();
     let folder = archive
         .dir()
         .join(format!("bases/{}", started["base"]["at"]["tso"]));
@@ -265,14 +265,14 @@ fn one_command_protects_a_cluster_that_holds_data_and_finishes_what_was_interrup
     let client = Client::of(&source);
     client.write(&load(1));
     let url = archive.url();
-    let started = source.log_start_with(&url, &["--with-base"]).json();
+    let started = source.log_start_with(&url, &["--with-snapshot"]).json();
     assert_eq!(started["ranges_were_empty"], false);
     let taken = started["base"]["at"]["tso"].as_u64().unwrap();
     let sidecar = Sidecar::start(&source);
     client.write(&load(2));
     let at = client.now();
     source.wait_checkpoint(at);
-    let again = source.log_start_with(&url, &["--with-base"]).json();
+    let again = source.log_start_with(&url, &["--with-snapshot"]).json();
     assert_eq!(again["base"], serde_json::Value::Null, "{again}");
     let status = source.log_status();
     let window = &status["tasks"][0]["recoverable"];
@@ -285,11 +285,11 @@ fn one_command_protects_a_cluster_that_holds_data_and_finishes_what_was_interrup
     sidecar.stop();
     // As a process leaves it that was killed before the end.
     std::fs::remove_file(archive.dir().join(format!("bases/{taken}/backupmeta"))).unwrap();
-    let finished = source.log_start_with(&url, &["--with-base"]).json();
+    let finished = source.log_start_with(&url, &["--with-snapshot"]).json();
     assert_eq!(finished["base"]["at"]["tso"], taken);
     assert_eq!(finished["base"]["resumed"], true);
     source
-        .log_start_with(&url, &["--with-base", "--prefix", "a"])
+        .log_start_with(&url, &["--with-snapshot", "--prefix", "a"])
         .fails_with(11, &["PITR1301"]);
 
     let (target, ran) = restore(&archive, &["--restored-ts", &at.to_string()]);
@@ -360,7 +360,7 @@ fn a_snapshot_of_more_keys_than_the_log_has_brings_back_those_of_the_log_only() 
     client.put(b"logged/2", b"1");
     source.wait_checkpoint(client.now());
     sidecar.stop();
-    let (_target, ran) = restore(&archive, &["--base", &base.url()]);
+    let (_target, ran) = restore(&archive, &["--snapshot", &base.url()]);
     let restored = ran.json();
     assert_eq!(
         (&restored["verified"], &restored["keys"]),
@@ -380,7 +380,7 @@ fn a_snapshot_of_fewer_keys_or_of_another_cluster_is_no_begin_of_a_restore() {
     backup(&other, &strange, &[]).json();
     source.wait_checkpoint(client.now());
     sidecar.stop();
-    let begin = |base: &Storage| restore(&archive, &["--base", &base.url()]).1;
+    let begin = |base: &Storage| restore(&archive, &["--snapshot", &base.url()]).1;
     begin(&part).fails_with(11, &["does not have all keys"]);
     begin(&strange).fails_with(11, &["the snapshot belongs to cluster"]);
 }

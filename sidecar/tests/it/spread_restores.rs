@@ -227,7 +227,7 @@ fn another_worker_or_the_command_takes_over_from_a_killed_worker() {
         assert_eq!(bytes(false), has_second.then_some(&report["bytes_written"]));
         // The killed worker has left no registration that would block a log.
         target
-            .log_start_with(&Storage::new().url(), &["--with-base"])
+            .log_start_with(&Storage::new().url(), &["--with-snapshot"])
             .json();
     }
 }

@@ -75,7 +75,7 @@ fn a_configuration_is_checked_and_shown_without_starting_anything() {
     };
     assert_eq!(setting("store-id")["source"], "file");
     assert_eq!(setting("lag-limit")["source"], "default");
-    assert_eq!(setting("base-make-after")["source"], "unset");
+    assert_eq!(setting("snapshot-from-archive-after")["source"], "unset");
     for wrong in [
         "",
         "pd-endpoints = 1",

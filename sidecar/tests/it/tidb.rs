@@ -22,7 +22,7 @@ pub fn start(lines: &str) -> (Cluster, Client, Storage, Sidecar) {
     let client = Client::of(&cluster);
     client.put(SCHEMA_VERSION, b"1");
     let started = cluster
-        .log_start_with(&archive.url(), &["--with-base"])
+        .log_start_with(&archive.url(), &["--with-snapshot"])
         .json();
     assert!(started["notes"].to_string().contains("TiDB data"));
     let sidecar = Sidecar::start_with(&cluster, lines);

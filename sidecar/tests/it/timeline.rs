@@ -29,7 +29,7 @@ fn an_archive_that_lost_its_ranges_is_restored_completely_or_refused() {
     for verb in [
         &["gaps"][..],
         &["verify", "restore"],
-        &["base", "make"],
+        &["snapshot", "create", "--from-archive"],
         &truncate,
     ] {
         archive.run(verb).fails_with(20, &[START_PROBE]);
@@ -169,7 +169,7 @@ fn the_loss_of_the_only_snapshot_is_damage() {
         for verb in [
             &["gaps"][..],
             &["verify", "restore"],
-            &["base", "make"],
+            &["snapshot", "create", "--from-archive"],
             &["verify", "data"],
         ] {
             if !has_catalog {
@@ -188,7 +188,7 @@ fn status_reports_the_loss_of_the_only_snapshot_and_a_new_one_follows() {
     let (cluster, archive) = (Cluster::start(), Storage::new());
     let (client, url) = (Client::of(&cluster), archive.url());
     client.put(b"older", b"1");
-    cluster.log_start_with(&url, &["--with-base"]).json();
+    cluster.log_start_with(&url, &["--with-snapshot"]).json();
     let sidecar = Sidecar::start(&cluster);
     cluster.wait_checkpoint(client.now());
     // A coordinator could replace the snapshot before `status` reports its loss.
@@ -218,7 +218,7 @@ fn a_snapshot_that_has_lost_its_list_does_not_count_as_the_newest_one() {
     let url = archive.url();
     Client::of(&cluster).put(b"older", b"1");
     let snapshots_after_start = || {
-        cluster.log_start_with(&url, &["--with-base"]).json();
+        cluster.log_start_with(&url, &["--with-snapshot"]).json();
         let folders = fs::read_dir(archive.dir().join("bases")).unwrap();
         Vec::from_iter(folders.map(|folder| folder.unwrap().path()))
     };
@@ -283,16 +283,16 @@ fn a_snapshot_file_of_10_mb_is_read_with_the_least_memory() {
     archive
         .run(&["scan", "--limit", "1", "--memory", "16MiB"])
         .json();
-    let made = archive.run(&["base", "make", "--memory", "16MiB"]).json();
+    let made = archive.run(&["snapshot", "create", "--from-archive", "--memory", "16MiB"]).json();
     assert_eq!(made["scan_digest"], archive.digest(end));
 }
 
 #[test]
-fn base_make_succeeds_when_nothing_has_changed() {
+fn a_snapshot_from_the_archive_succeeds_when_nothing_has_changed() {
     let mut archive = Modelled::from_empty();
     let end = archive.put(b"a1", b"1");
     for existed in [false, true] {
-        let made = archive.run(&["base", "make"]).json();
+        let made = archive.run(&["snapshot", "create", "--from-archive"]).json();
         assert_eq!(made["existed"], existed);
         assert_eq!(made["scan_digest"], archive.digest(end));
     }

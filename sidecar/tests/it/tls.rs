@@ -145,7 +145,7 @@ fn with_certificates_everything_from_start_to_restore_goes_by_tls() {
     plain.fails_with(75, &["PITR1101", "`--ca`, `--cert` and `--key`"]);
     sidecar.stop();
     let url = archive.url();
-    tikv_pitr(&["base", "make", "-s", &url, "--json"]).json();
+    tikv_pitr(&["snapshot", "create", "--from-archive", "-s", &url, "--json"]).json();
     tikv_pitr(&["log", "compact", "-s", &url, "--json"]).json();
     assert_restores(&source, &archive, &site.start());
 }

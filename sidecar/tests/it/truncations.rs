@@ -46,7 +46,7 @@ fn a_hold_protects_the_log_since_a_snapshot_that_lies_elsewhere() {
     archive
         .run(&["log", "truncate", "--until", &end, "--yes"])
         .json();
-    let read = archive.run(&["scan", "--at", &held, "--base", &snapshot.url()]);
+    let read = archive.run(&["scan", "--at", &held, "--snapshot", &snapshot.url()]);
     assert!(
         read.stdout.contains(&hex::encode("before the hold")),
         "{}",
@@ -67,7 +67,7 @@ fn the_log_stays_until_a_snapshot_without_damage_can_take_its_place() {
         let end = archive.world.checkpoint;
         if is_referenced_before {
             let made = archive
-                .run(&["base", "make", "--at", &middle.to_string()])
+                .run(&["snapshot", "create", "--from-archive", "--at", &middle.to_string()])
                 .json();
             assert_eq!(made["referenced_files"], 1);
         }
@@ -77,12 +77,12 @@ fn the_log_stays_until_a_snapshot_without_damage_can_take_its_place() {
                 .run(&["verify", "data"])
                 .fails_with(20, &["0_write.sst"]);
         }
-        archive.run(&["base", "make"]).json();
+        archive.run(&["snapshot", "create", "--from-archive"]).json();
         let truncate = ["log", "truncate", "--keep-daily", "1", "--yes"];
         if is_referenced_before && !is_verified {
             archive.run(&truncate).fails_with(20, &["0_write.sst"]);
             archive.assert_restores(end);
-            archive.run(&["base", "make"]).json();
+            archive.run(&["snapshot", "create", "--from-archive"]).json();
         }
         assert_ne!(archive.run(&truncate).json()["flushes"], 0);
         archive.assert_restores(end);

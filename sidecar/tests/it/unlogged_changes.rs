@@ -268,7 +268,7 @@ fn a_range_delete_is_reported_and_a_snapshot_of_the_cluster_follows() {
         accepted.stdout
     );
     logged
-        .run(&["base", "make", "--at", &before_snapshot])
+        .run(&["snapshot", "create", "--from-archive", "--at", &before_snapshot])
         .fails_with(11, &["PITR1704"]);
 }
 
@@ -286,7 +286,7 @@ fn the_range_delete_of_our_own_restore_is_no_unlogged_change() {
     logged.cluster.run(&restore).json();
     let removed = logged
         .cluster
-        .run(&[&restore[..], &["--abort", "--yes"]].concat());
+        .run(&[&restore[..], &["--remove-volume", "--yes"]].concat());
     assert_eq!(removed.code, 0, "{}", removed.stderr);
     let is_counted = || !logged.stored_counters().unwrap().contains("\"deletes\":0");
     wait_until("the coordinator has read the range delete", is_counted);
@@ -303,7 +303,7 @@ fn the_range_delete_of_our_own_restore_is_no_unlogged_change() {
 #[test]
 fn a_snapshot_is_taken_on_request_although_there_is_one() {
     let (logged, sidecar) = Logged::start("");
-    logged.run(&["base", "make"]).json();
+    logged.run(&["snapshot", "create", "--from-archive"]).json();
     let create = |task| {
         logged
             .cluster

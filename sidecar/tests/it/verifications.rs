@@ -130,7 +130,7 @@ fn the_coordinator_verifies_a_random_moment_at_intervals() {
     let client = Client::of(&cluster);
     client.write(&load(1));
     cluster
-        .log_start_with(&archive.url(), &["--with-base"])
+        .log_start_with(&archive.url(), &["--with-snapshot"])
         .json();
     let sidecar = Sidecar::start_with(&cluster, "verify-restore-interval = \"1s\"\n");
     client.write(&load(2));

@@ -115,7 +115,7 @@ pub fn source() -> (Cluster, Storage, [Ts; 2]) {
     let (source, archive) = (Cluster::start(), Storage::new());
     let client = Client::of(&source);
     client.write(&load(1));
-    let started = source.log_start_with(&archive.url(), &["--with-base"]);
+    let started = source.log_start_with(&archive.url(), &["--with-snapshot"]);
     started.json();
     let sidecar = Sidecar::start(&source);
     let early = client.now();

@@ -219,7 +219,7 @@ fn everything_that_is_written_to_a_target_is_listed_and_the_other_way_round() {
     assert_eq!(target.run(&copy).json()["verified"], true);
     assert_eq!(
         target
-            .run(&[&copy[..], &["--abort", "--yes"]].concat())
+            .run(&[&copy[..], &["--remove-volume", "--yes"]].concat())
             .code,
         0
     );

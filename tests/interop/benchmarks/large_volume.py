@@ -73,9 +73,9 @@ def measure_searches(volume: LoggedVolume, folder: str, file: str, since: int) -
         assert lines[0]["path"] == f"{folder}/{file}", lines
         return statistics.median(seconds), max(memory)
 
-    yield "find", *median("find", file, "--from", since, "--memory", "256MiB", runs=1)
+    yield "find", *median("find", file, "--since", since, "--memory", "256MiB", runs=1)
     yield "ls from a snapshot", *median("ls", folder)
-    yield "history from a snapshot", *median("history", f"{folder}/{file}", "--from", since)
+    yield "history from a snapshot", *median("history", f"{folder}/{file}", "--since", since)
     for log in "maintained", "unsorted":
         yield f"ls from the {log} log", *median("ls", folder, "--log-only")
         yield f"history from the {log} log", *median("history", f"{folder}/{file}")
@@ -171,8 +171,8 @@ def run(files: int, parts: Collection[str]) -> dict[str, float]:
         changed = wait_logged()
         volume.place.stop_all()
         for name, args, expected in [
-            ("diff, all added", ("diff", "--count", "--from", empty, "--to", created), {"added": files + len(folders)}),
-            ("diff, all changed", ("diff", "--count", "--from", created, "--to", changed), {"changed": files}),
+            ("diff, all added", ("diff", "--count", "--since", empty, "--until", created), {"added": files + len(folders)}),
+            ("diff, all changed", ("diff", "--count", "--since", created, "--until", changed), {"changed": files}),
             ("volumes check", ("volumes", "check", "--at", created), {"intact": {"count": files, "bytes": files}}),
         ]:
             seconds[name], memory, total = measure(volume, *args)

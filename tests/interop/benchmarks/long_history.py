@@ -80,7 +80,7 @@ def run(place: Workplace, args: argparse.Namespace) -> None:
         if days == max(args.days):
             measure(place, {f"days={days}, sorted log only": moments[days]}, 1)
         for day in snapshots:
-            place.tikv_pitr("base", "make", "-s", archive, "--at", moments[day].ts, timeout=COMMAND_SECONDS)
+            place.tikv_pitr("snapshot", "create", "--from-archive", "-s", archive, "--at", moments[day].ts, timeout=COMMAND_SECONDS)
         compared[f"days={days}"] = moments[days]
     measure(place, compared, args.runs)
 

@@ -37,12 +37,12 @@ class Deletions(Ordinary):
         (root / "uploads/1").unlink()
         self.volume.place.run("find", root / "photos", "-type", "f", "-delete")
         self.volume.logged()
-        [found] = self.volume.lines("diff", "--from", before, "--deleted", "/uploads")
+        [found] = self.volume.lines("diff", "--since", before, "--deleted", "/uploads")
         self.assertEqual((found["deleted"], found["is_left"], [other["deleted"] for other in found["other_candidates"]]), (21, False, [1]))
         self.assertEqual(self.volume.states(found["complete_until"]["tso"], "/uploads"), {"endangered": 20})
-        [found] = self.volume.lines("diff", "--from", before, "--deleted", "/photos")
+        [found] = self.volume.lines("diff", "--since", before, "--deleted", "/photos")
         self.assertEqual(self.volume.states(found["complete_until"]["tso"], "/photos"), {"endangered": 5})
-        self.assertEqual({line["kind"] for line in self.volume.lines("diff", "--from", before, "--volume", "vol")}, {"file", "total"})
+        self.assertEqual({line["kind"] for line in self.volume.lines("diff", "--since", before, "--volume", "vol")}, {"file", "total"})
         refused = self.volume.run("volumes", "check", "/mnt/vol/photos", "--volume", "vol", "--at", before, ends=(10,))
         self.assertIn("did you mean /photos?", refused.stderr)
 
@@ -55,7 +55,7 @@ class Deletions(Ordinary):
         before = self.volume.now()
         next(hour.glob("*-photos")).rename(root / "back")
         self.volume.logged()
-        *lines, _ = self.volume.lines("diff", "--from", before, "--volume", "vol")
+        *lines, _ = self.volume.lines("diff", "--since", before, "--volume", "vol")
         self.assertEqual([line["path"] for line in lines if line["change"] == "added"], ["/back", "/back/0", "/back/1", "/back/2"])
 
     def test_printed_names_can_be_pasted_and_do_not_control_the_terminal(self) -> None:
@@ -64,7 +64,7 @@ class Deletions(Ordinary):
         for name in b"f\xfcr", b"f\xe4r", b"a\r\n\x1b[2Jb":
             (root / os.fsdecode(name)).write_bytes(name)
         at = self.volume.logged()
-        *lines, _ = self.volume.run("diff", "--from", before, "--volume", "vol").stdout.split("\n")[:-1]
+        *lines, _ = self.volume.run("diff", "--since", before, "--volume", "vol").stdout.split("\n")[:-1]
         paths = {line.partition("vol:")[2].partition("  ")[0] for line in lines}
         self.assertEqual(paths, {r"/f\xFCr", r"/f\xE4r", r"/a\x0D\x0A\x1B[2Jb"})
         for path in paths:

@@ -80,7 +80,7 @@ class RandomTrees(unittest.TestCase):
     def check_differences(self) -> None:
         for span in 1, 3, 8, 20, 50, 120:
             first = self.chance.randrange(OPERATIONS - span)
-            *lines, _ = self.volume.lines("diff", "--volume", "vol", "--from", self.times[first], "--to", self.times[first + span])
+            *lines, _ = self.volume.lines("diff", "--volume", "vol", "--since", self.times[first], "--until", self.times[first + span])
             found, expected = apply(self.trees[first], lines), self.trees[first + span]
             found = {path: (*entry[:4], expected[path].contents) if entry[4] is ANY and path in expected else entry for path, entry in found.items()}
             self.assertEqual(found, {path: entry[:5] for path, entry in expected.items()}, f"steps {first} to {first + span}: {lines}")
@@ -88,7 +88,7 @@ class RandomTrees(unittest.TestCase):
     def check_deletions(self) -> None:
         """Each file that a step has deleted exists at the time of a candidate. If the steps are spaced, one lies just before the step."""
         for step, folder in self.chance.sample(sorted(self.emptied.items()), min(3, len(self.emptied))):
-            span = "--from", self.times[max(step - 15, 0)], "--to", self.times[min(step + 15, OPERATIONS)]
+            span = "--since", self.times[max(step - 15, 0)], "--until", self.times[min(step + 15, OPERATIONS)]
             [found] = self.volume.lines("diff", *span, "--deleted", folder.replace(b"\\", rb"\x5C"))
             candidates = [candidate["complete_until"]["tso"] for candidate in (found, *found["other_candidates"])]
             before, after = self.trees[step], self.trees[step + 1]
@@ -105,7 +105,7 @@ class RandomTrees(unittest.TestCase):
             if self.is_spaced:
                 own = [at for at in candidates if self.times[step] <= at < self.times[step + 1]]
                 self.assertTrue(own, f"step {step}: {found}")
-                *lines, _ = self.volume.lines("diff", "--volume", "vol", "--from", self.times[step], "--to", min(own))
+                *lines, _ = self.volume.lines("diff", "--volume", "vol", "--since", self.times[step], "--until", min(own))
                 self.assertEqual([line for line in lines if line["change"] != "changed"], [], f"step {step}: {found}")
 
     def check_listings(self) -> None:
@@ -124,7 +124,7 @@ class RandomTrees(unittest.TestCase):
             self.assertEqual(sorted(found), sorted((path, entry.type) for path, entry in tree.items()))
         first = self.chance.randrange(OPERATIONS // 2)
         deleted = {path for tree in self.trees[first:] for path in tree if path[-2:] in (b"/a", b"/b")} - self.trees[-1].keys()
-        lines = self.volume.lines("volumes", "find", "[ab]", "--deleted", "--from", self.times[first], ends=(0,) if deleted else (10,))
+        lines = self.volume.lines("volumes", "find", "[ab]", "--deleted", "--since", self.times[first], ends=(0,) if deleted else (10,))
         self.assertEqual({path_of(line["path"]) for line in lines}, deleted)
 
     def check_versions(self) -> None:

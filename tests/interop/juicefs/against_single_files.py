@@ -134,9 +134,9 @@ class SingleFiles(unittest.TestCase):
         for name in "notes/z", "notes/a/b", "other":
             (self.notes.parent / name).mkdir(parents=True)
         self.volume.logged()
-        *lines, _ = self.volume.lines("diff", "--from", before, "--path", "/notes")
+        *lines, _ = self.volume.lines("diff", "--since", before, "--path", "/notes")
         self.assertEqual({(line["change"], line["committed"]["tso"] < deleted) for line in lines}, {("deleted", True), ("added", False)})
-        done = self.volume.run("diff", "--from", "yesterday", "--path", "/notes")
+        done = self.volume.run("diff", "--since", "yesterday", "--path", "/notes")
         self.assertIn("`yesterday` means", done.stderr)
         self.assertEqual(re.findall(r"vol:(\S+)", done.stdout), ["/notes/", "/notes/a/", "/notes/a/b/", "/notes/my", "/notes/z/"])
 

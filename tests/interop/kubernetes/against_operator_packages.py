@@ -68,7 +68,7 @@ class Packages(OperatorTest):
         self.install()
         source, volume = self.source()
         url, keys = self.minio.url_without_keys("all/photos"), self.minio.url("all/photos")
-        self.place.tikv_pitr("log", "start", "-u", source.pd, "--task-name", "old", "-s", keys, "--with-base")
+        self.place.tikv_pitr("log", "start", "-u", source.pd, "--task-name", "old", "-s", keys, "--with-snapshot")
         self.place.tikv_pitr("log", "stop", "--wait", "0s", "-u", source.pd, "--task-name", "old")
         spec = {"url": url.replace("/photos", ""), "credentials": "backup-keys", "findArchives": True}
         self.apply(self.object("StorageLocation", "found", spec))

@@ -142,7 +142,7 @@ class JuiceFs(LivingVolumes, WithFleet):
         return self.fleet.now()
 
     def protect(self):
-        return self.fleet.verb("log", "start", "--task-name", "day", "-s", self.archive, "--with-base")
+        return self.fleet.verb("log", "start", "--task-name", "day", "-s", self.archive, "--with-snapshot")
 
     def wait_logged(self):
         ts = self.fleet.now()

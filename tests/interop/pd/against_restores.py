@@ -40,7 +40,7 @@ class KilledRestores(unittest.TestCase):
     def source(self):
         """A log that continues a snapshot of several regions; the moment, and what can be seen then."""
         source = Cluster(self.place, "source").start()
-        source.log_start_flags = ("--with-base",)
+        source.log_start_flags = ("--with-snapshot",)
         self.client = TxnClient(source.pd)
         keys = [b"blob-%02d" % number for number in range(BLOBS)]
         for key in keys:

@@ -159,7 +159,7 @@ class DeletedFolders(VolumeTest):
         wait_until("the file is not used any more", 60, lambda: json.loads(self.place.tikv_pitr(*hide))["objects"] > 0)
         self.assertEqual(json.loads(self.place.tikv_pitr(*hide))["objects"], 0)
         changed.end()
-        remove = "--volume", "photos", "--as", "before", "--abort", "--yes", "--discard-changes", "--json"
+        remove = "--volume", "photos", "--as", "before", "--remove-volume", "--yes", "--discard-changes", "--json"
         abort = "restore", "point", "-u", self.source.pd, "-s", self.archive, *remove
         outputs = []
 

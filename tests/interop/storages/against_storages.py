@@ -110,7 +110,7 @@ class LeastPermissions(WithServer):
         volume.format()
         self.wait_logged()
         keys = self.url_with(self.keys(self.needs["backup txn"]), url)
-        self.verb("log start", "-u", self.cluster.pd, "--task-name", "t", "-s", keys, "--with-base")
+        self.verb("log start", "-u", self.cluster.pd, "--task-name", "t", "-s", keys, "--with-snapshot")
         ts = self.wait_logged()
         self.verb("status", "-u", self.cluster.pd)
         sidecar.stop()

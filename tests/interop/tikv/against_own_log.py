@@ -44,7 +44,7 @@ class Faults(WithOwnLog):
         minio = Minio(self.place).start()
         began = time.monotonic()
         self.fleet.verb(
-            "log", "start", "--task-name", "t", "-s", minio.url("pitr/log"), "--source", "builtin", "--with-base", *LOG_START_FLAGS
+            "log", "start", "--task-name", "t", "-s", minio.url("pitr/log"), "--source", "builtin", "--with-snapshot", *LOG_START_FLAGS
         )
         self.assertNotIn("snapshot create", self.say("status")[0])
         self.write(b"newer")

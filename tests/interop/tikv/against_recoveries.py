@@ -59,9 +59,9 @@ class Recoveries(WithSharedDeployment):
         file.write_text(json.dumps(head | {"pd": [f"http://127.0.0.1:{free_port()}"]}))
 
         target = self.start_playground()
-        refusal = self.assert_exit(11, "restore", "point", "-u", target.pd, "-s", it.url, "--at", at, "--base", f"local://{foreign}", says="PITR1412")
+        refusal = self.assert_exit(11, "restore", "point", "-u", target.pd, "-s", it.url, "--at", at, "--snapshot", f"local://{foreign}", says="PITR1412")
         self.assertIn("clone", refusal)
-        self.assert_restores(target, at, "--base", f"local://{own}")
+        self.assert_restores(target, at, "--snapshot", f"local://{own}")
 
     def test_a_follower_waits_for_a_temporary_directory_that_has_worked(self) -> None:
         it = self.it

@@ -122,7 +122,7 @@ class Snapshots(Sealed):
         for turn in range(3):
             self.write(b"generation%d" % (turn % 2))
             ts = self.wait_logged()
-            made = json.loads(self.place.tikv_pitr("base", "make", "-s", self.url, "--at", ts, "--json"))
+            made = json.loads(self.place.tikv_pitr("snapshot", "create", "--from-archive", "-s", self.url, "--at", ts, "--json"))
             self.assertEqual(f"{made['scan_digest']} over {made['keys']} keys", self.fleet.scan_digest(ts))
             self.place.tikv_pitr("log", "truncate", "-s", self.url, "--keep-daily", 1, "--yes")
         self.write(b"last")
@@ -189,7 +189,7 @@ class Volumes(Sealed):
         self.assertEqual(Volume(self.place, self.fleet, "copy").tree("copy"), tree)
         if re.search(r"\b(7\.5\.7|8\.5\.[3-7])\b", version()):
             self.assertEqual(self.counter("tikv_import_ingest_count_count"), 0)
-        self.assertIsNone(json.loads(self.place.tikv_pitr(*restore, "--abort"))["written_since"])
+        self.assertIsNone(json.loads(self.place.tikv_pitr(*restore, "--remove-volume"))["written_since"])
         print(f"  {report['keys']} keys", flush=True)
         wait_until("a snapshot follows", 2 * LIMIT, lambda: list(self.place.path("archive/bases").glob("*/backupmeta")))
         self.restores_equal("archive", self.wait_logged())

@@ -37,7 +37,7 @@ class SpreadRestores(unittest.TestCase):
     def write_archive(self) -> tuple[int, str]:
         """A snapshot and a log of several regions. Returns a point in time, and the digest of the source then."""
         source, chance = Cluster(self.place, "source").start(), random.Random(5)
-        source.log_start_flags = ("--with-base",)
+        source.log_start_flags = ("--with-snapshot",)
         client, sidecar = TxnClient(source.pd), Sidecar(self.place, source, self.archive)
 
         def write(key: bytes, value: bytes | None) -> None:

@@ -224,7 +224,7 @@ class JuiceFs(LivingVolumes, WithTikv):
         return self.client.now()
 
     def protect(self):
-        started = self.log_start("archive", "--with-base")
+        started = self.log_start("archive", "--with-snapshot")
         self.fleet.wait_running("t")
         return started
 
@@ -309,7 +309,7 @@ class ExistingData(WithTikv):
         writer = threading.Thread(target=load)
         writer.start()
         try:
-            started = self.log_start("archive", "--with-base")
+            started = self.log_start("archive", "--with-snapshot")
             self.fleet.wait_running("t")
             time.sleep(10)
         finally:

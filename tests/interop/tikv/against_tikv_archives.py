@@ -26,16 +26,16 @@ class Archives(WithTikv):
         volume.format()
         # Does not change, so its files are shared.
         Volume(self.place, self.fleet, "yvol").format()
-        self.log_start("archive", "--with-base")
+        self.log_start("archive", "--with-snapshot")
         self.fleet.wait_running("t")
         for turn in range(3):
             volume.mdtest(f"turn-{turn}", 3)
             made_at = self.wait_logged()
-            made = json.loads(self.place.tikv_pitr("base", "make", "-s", log, "--at", made_at, "--json"))
+            made = json.loads(self.place.tikv_pitr("snapshot", "create", "--from-archive", "-s", log, "--at", made_at, "--json"))
             shown = f"{made['scan_digest']} over {made['keys']} keys"
             self.assertEqual(shown, self.fleet.scan_digest(made_at))
         expected = self.client.checksum(made_at)
-        self.place.tikv_pitr("base", "export", "-s", log, "--to", copy)
+        self.place.tikv_pitr("snapshot", "export", "-s", log, "--to", copy)
         target = TikvCluster(self.place, "by-br").start()
         # A build of the main branch has the version of a beta.
         Br(self.place, target.pd).run("restore", "txn", "--storage", copy, "--check-requirements=false")
@@ -61,7 +61,7 @@ class Archives(WithTikv):
 
         write(keys)
         for turn in range(3):
-            self.place.tikv_pitr("base", "make", "-s", log, "--at", self.wait_logged())
+            self.place.tikv_pitr("snapshot", "create", "--from-archive", "-s", log, "--at", self.wait_logged())
             write(keys[turn::7])
             txn, deleted = self.client.begin(), [*keys[turn::101], b"row/never written"]
             for key in deleted:

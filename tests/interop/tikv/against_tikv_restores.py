@@ -83,7 +83,7 @@ class ParallelRestores(WithTikv):
         # The store splits some time after the writes. Before that, the snapshot would be one file, and the restore one partition.
         fewest, data = MEGABYTES // (SPLIT_MIB * 3 // 2), b"data/".hex()
         wait_until("the source has split its data", 180, lambda: sum(r["start_key"].startswith(data) for r in self.fleet.regions()) >= fewest)
-        self.log_start("archive", "--with-base")
+        self.log_start("archive", "--with-snapshot")
         self.write(keys[: len(keys) // 20], numbers.randbytes)
         for key in keys[-50:]:
             txn = self.client.begin()

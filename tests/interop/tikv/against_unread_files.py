@@ -39,7 +39,7 @@ class UnreadFiles(WithTikv):
         for first in range(0, 400, 100):
             keys = [b"data/%04d" % n for n in range(first, first + 100)]
             self.client.begin().put_together(keys, [rng.randbytes(10_000) for _ in keys])
-        self.log_start("archive", "--with-base")
+        self.log_start("archive", "--with-snapshot")
         archive = self.place.path("archive")
         wait_until("the summary", 120, lambda: list(archive.glob("bases/*/tikv-pitr/restored-files")))
         return self.wait_logged(), max(archive.glob("bases/**/*.sst"), key=lambda file: file.stat().st_size)

@@ -70,7 +70,7 @@ class LivingVolumes:
         living.webdav(lambda dav: contents.append(dav.read("later/file-2-of-yesterday")))
         self.assertEqual(contents, [b"later 2\n" * 101] * 2)
         # The copy goes, and the files that it shared stay.
-        self.place.tikv_pitr(*verb, "--abort", "--yes", "--discard-changes")
+        self.place.tikv_pitr(*verb, "--remove-volume", "--yes", "--discard-changes")
         living.webdav(lambda dav: contents.append(dav.read("later/file-2-of-yesterday")))
         self.assertEqual(contents[-1], contents[0])
 

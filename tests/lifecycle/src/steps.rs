@@ -58,7 +58,7 @@ pub enum Change {
 /// A command that changes the archive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Command {
-    /// `base make`.
+    /// `snapshot create --from-archive`.
     MakeBase(Time),
     /// `log compact`.
     Compact,

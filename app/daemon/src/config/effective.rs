@@ -53,18 +53,6 @@ pub fn of_config(config: &Config) -> Vec<Setting> {
     })
 }
 
-/// Repeats each renamed key under its released name, by which scripts look it up.
-pub fn with_aliases(mut settings: Vec<Setting>) -> Vec<Setting> {
-    for (alias, name) in keys::ALIASES {
-        let current = settings.iter().find(|setting| setting.key == name).cloned();
-        settings.extend(current.map(|setting| Setting {
-            key: alias.to_owned(),
-            ..setting
-        }));
-    }
-    settings
-}
-
 /// `stands` tells whether a key stood in the file, and in which line.
 fn settings(
     config: &Config,
@@ -114,8 +102,7 @@ fn note_lines(table: &DeTable, prefix: &str, text: &str, found: &mut BTreeMap<St
             DeValue::Table(inner) => note_lines(inner, &format!("{path}."), text, found),
             _ => {
                 let before = text.get(..key.span().start).unwrap_or_default();
-                let name = keys::current_name(&path).to_owned();
-                found.insert(name, before.matches('\n').count() + 1);
+                found.insert(path, before.matches('\n').count() + 1);
             }
         }
     }

@@ -91,9 +91,6 @@ const UNITS: &[(&str, &str)] = &[
     ("storage.ca-path", "path"),
 ];
 
-/// Released spellings of keys outside of tables, each with its current name. Their fields need a `serde` alias too.
-pub(super) const ALIASES: [(&str, &str); 1] = [("base-make-after", "snapshot-from-archive-after")];
-
 /// The values that the struct begins with are not their defaults: the first is required, and the second depends on the store.
 const WITHOUT_DEFAULT: [&str; 2] = ["pd-endpoints", "source"];
 
@@ -141,23 +138,6 @@ pub fn help() -> String {
     out
 }
 
-/// The name under which a key is documented.
-pub(super) fn current_name(key: &str) -> &str {
-    let found = ALIASES.into_iter().find(|(alias, _)| *alias == key);
-    found.map_or(key, |(_, name)| name)
-}
-
-/// Lets `--set` replace a key of the file in either spelling. A file with both keeps them, and is refused for the duplicate.
-pub(super) fn rename_aliases(file: &mut toml::Table) {
-    for (alias, name) in ALIASES {
-        if !file.contains_key(name)
-            && let Some(value) = file.remove(alias)
-        {
-            file.insert(name.to_owned(), value);
-        }
-    }
-}
-
 /// How different a key may be and still be suggested: edits per length.
 const SIMILAR_ENOUGH: f64 = 0.6;
 
@@ -165,7 +145,7 @@ const SIMILAR_ENOUGH: f64 = 0.6;
 pub(super) fn check(table: &toml::Table) -> Result<(), ConfigError> {
     let mut unknown = None;
     walk(table, "", &mut |key, _| {
-        if unknown.is_none() && !KEYS.iter().any(|doc| doc.key == current_name(key)) {
+        if unknown.is_none() && !KEYS.iter().any(|doc| doc.key == key) {
             unknown = Some(first_unknown_part(key));
         }
     });
@@ -224,39 +204,6 @@ fn nearest(key: &str) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::{Config, Overrides, effective};
-
-    #[test]
-    fn the_released_spelling_of_a_key_means_the_same() {
-        let file = |key: &str| format!("pd-endpoints = [\"pd\"]\n{key} = \"50%\"\n");
-        let spellings = ["base-make-after", "snapshot-from-archive-after"];
-        for in_file in spellings {
-            let text = file(in_file);
-            let config = Config::parse(&text).unwrap();
-            assert_eq!(
-                config.snapshot_from_archive_after,
-                Some("50%".parse().unwrap())
-            );
-
-            let settings = effective::of_file(&text).unwrap();
-            let shown = settings.iter().find(|setting| setting.key == spellings[1]);
-            assert_eq!(shown.unwrap().line, Some(2));
-
-            for in_flag in spellings {
-                let mut flags = Overrides::default();
-                flags.set_text(in_flag, "20%");
-                let config = Config::parse_with(&text, &flags).unwrap();
-                assert_eq!(
-                    config.snapshot_from_archive_after,
-                    Some("20%".parse().unwrap())
-                );
-            }
-        }
-
-        let both = format!("{}{} = \"20%\"\n", file(spellings[0]), spellings[1]);
-        assert!(Config::parse(&both).is_err());
-        assert!(!help().contains(spellings[0]));
-    }
 
     #[test]
     fn the_reference_in_docs_has_every_key_as_it_is_here_and_no_other() {

@@ -168,7 +168,7 @@ pub struct Config {
     pub snapshot_schedule: Option<Schedule>,
     /// Create a snapshot from the archive of each task, like `snapshot create --from-archive`, once the log since the newest snapshot
     /// reaches this share of its size, for example `50%`. The cluster is not read. It uses one processor, and space in `temp-path`.
-    #[serde(alias = "base-make-after", skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub snapshot_from_archive_after: Option<Percent>,
     /// How often the coordinator test-restores a random point in time of each task, like `verify restore`; 0s turns all periodic checks
     /// off. The default is 1 day. Each archive is also checked for gaps twice a day, and read back within a week. It uses one
@@ -625,7 +625,6 @@ impl Config {
     pub fn parse_with(text: &str, overrides: &Overrides) -> Result<Self, ConfigError> {
         let invalid = |error| syntax::error(text, &error);
         let mut given: toml::Table = text.parse().map_err(invalid)?;
-        keys::rename_aliases(&mut given);
         overrides.apply_to(&mut given);
         keys::check(&given)?;
         let mut config: Config = if overrides.is_empty() {

@@ -2,8 +2,6 @@
 
 use toml::{Table, Value};
 
-use super::keys;
-
 /// Keys and their values, in the order in which they were given.
 #[derive(Clone, Default)]
 pub struct Overrides(Vec<(String, Value)>);
@@ -29,7 +27,7 @@ impl Overrides {
 
     pub(super) fn apply_to(&self, file: &mut Table) {
         for (key, value) in &self.0 {
-            insert(file, keys::current_name(key), value.clone());
+            insert(file, key, value.clone());
         }
     }
 }

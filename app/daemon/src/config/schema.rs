@@ -3,7 +3,6 @@
 use schemars::generate::SchemaSettings;
 use serde_json::Value;
 
-use super::keys::ALIASES;
 use super::{Config, KEYS};
 
 /// The schema (draft 2020-12).
@@ -14,14 +13,6 @@ pub fn schema() -> Value {
             let text = format!("{} Unit: {}.", doc.doc, doc.unit);
             key.insert("description".to_owned(), text.into());
         }
-    }
-
-    // Editors must not mark a file of a released version as invalid.
-    for (alias, name) in ALIASES {
-        let mut key = schema["properties"][name].clone();
-        key["description"] = format!("The earlier name of `{name}`.").into();
-        key["deprecated"] = true.into();
-        schema["properties"][alias] = key;
     }
     schema
 }
@@ -59,7 +50,6 @@ mod tests {
         };
         let good = "pd-endpoints = [\"a:1\"]\nstore-id = 1\n";
         assert!(accepts(good));
-        assert!(accepts(&format!("{good}base-make-after = \"50%\"\n")));
         assert!(accepts(&format!(
             "{good}[log-backup]\nfile-size-limit = \"1MiB\"\n"
         )));

@@ -360,7 +360,7 @@ impl Retention {
         chosen.unwrap_or_else(std::env::temp_dir)
     }
 
-    /// Before the lock is taken, which keeps `keep` and `base make` waiting.
+    /// Before the lock is taken, which keeps `keep` and `snapshot create --from-archive` waiting.
     async fn rehearse(self, is_checked: bool) -> Result<Self, Failure> {
         let temp_dir = self.temp_dir();
         if let Some((_, folder)) = self.relied_on().filter(|_| !is_checked) {

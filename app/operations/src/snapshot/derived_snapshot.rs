@@ -1,4 +1,5 @@
-//! `base make`: a new snapshot, made of an archive alone. Restores that begin with it need no older log, and the cluster is not read.
+//! `snapshot create --from-archive`: a new snapshot, made of an archive alone. Restores that begin with it need no older log, and
+//! the cluster is not read.
 //!
 //! ```text
 //! make
@@ -10,7 +11,7 @@
 //! ```
 //!
 //! The files are those of `br backup txn`. Without one to which it refers, the whole snapshot is in that layout, and all versions and BR read it.
-//! Another one has a layout of its own ([`snapshot_folders`]), and `base export` makes a whole one of it.
+//! Another one has a layout of its own ([`snapshot_folders`]), and `snapshot export` makes a whole one of it.
 //!
 //! A reference names the folder that has the file, and never another reference: a reader needs one list, and the snapshots between can go.
 

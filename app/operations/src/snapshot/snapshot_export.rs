@@ -1,4 +1,4 @@
-//! `base export`: a copy of a snapshot with all of its files in one place, as `br backup txn` writes it. Stock `br restore txn` restores it.
+//! `snapshot export`: a copy of a snapshot with all of its files in one place, as `br backup txn` writes it. Stock `br restore txn` restores it.
 //!
 //! The list of the files comes last, so nothing before looks like a finished snapshot. After an interruption, the same command skips the files
 //! that are there and whole.

@@ -69,7 +69,7 @@ pub struct Args {
 #[derive(Debug, clap::Args)]
 pub(super) struct LimitArgs {
     /// Limit on the average data transferred per second: a number of MiB, or a size such as `500KiB`. Default: no limit.
-    #[arg(long, alias = "rate-limit", value_name = "RATE", value_parser = crate::cli::args::rate)]
+    #[arg(long, value_name = "RATE", value_parser = crate::cli::args::rate)]
     ratelimit: Option<u64>,
     /// Number of objects that are transferred at the same time.
     #[arg(long, value_name = "N", default_value_t = Options::CONCURRENCY as u16, value_parser = clap::value_parser!(u16).range(1..=256), hide_short_help = true)]

@@ -16,7 +16,6 @@ pub(super) struct WindowArgs {
     /// time, a TSO or `latest` (the newest checkpoint).
     #[arg(
         long = "since",
-        alias = "from",
         value_name = "TIME",
         allow_hyphen_values = true
     )]
@@ -24,7 +23,6 @@ pub(super) struct WindowArgs {
     /// Omit data after this point in time, in the same formats.
     #[arg(
         long = "until",
-        alias = "to",
         value_name = "TIME",
         allow_hyphen_values = true
     )]

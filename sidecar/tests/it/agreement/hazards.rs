@@ -107,7 +107,7 @@ pub fn accept_gap(scene: &mut Scene) {
             "resume",
             "--task-name",
             "t",
-            "--accept-gap",
+            "--accept-gaps",
             "--json",
         ])
         .json();

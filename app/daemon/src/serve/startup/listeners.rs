@@ -22,7 +22,7 @@ pub(in crate::serve) async fn admin(
     security: &Security,
     reports: &Reports,
 ) -> Result<Server, Failure> {
-    let settings = effective::with_aliases(effective::of_config(config));
+    let settings = effective::of_config(config);
     let addr = config.status_addr;
     let board = reports.board.clone();
     let metrics = reports.metrics.clone();

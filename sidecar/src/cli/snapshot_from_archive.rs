@@ -1,4 +1,4 @@
-//! `base make`: a new snapshot of an archive, without its cluster.
+//! `snapshot create --from-archive`: a new snapshot of an archive, without its cluster.
 
 use std::sync::Arc;
 
@@ -9,39 +9,9 @@ use pitr_operations::snapshot::derived_snapshot::{self, MadeSnapshot};
 use pitr_restore_worker::Progress;
 use pitr_timeline::{LogSource, When};
 
-use super::args::{OutputArgs, StorageArgs, point_at};
-use super::key_args::KeyArgs;
+use super::args::{OutputArgs, point_at};
 use super::verify_restore::RoomArgs;
 use super::{Outcome, output, progress};
-
-const EXAMPLES: &str = "\
-Examples:
-  tikv-pitr base make -s s3://BUCKET/prod
-
-This is the earlier name of `snapshot create --from-archive`.";
-
-/// Arguments of `base make`.
-#[derive(Debug, clap::Args)]
-#[command(after_help = EXAMPLES)]
-pub struct Args {
-    /// The point in time of the snapshot. Default: `latest`.
-    #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
-    at: Option<String>,
-    #[command(flatten)]
-    storage: StorageArgs,
-    #[command(flatten)]
-    keys: KeyArgs,
-    #[command(flatten)]
-    room: RoomArgs,
-    #[command(flatten)]
-    output: OutputArgs,
-}
-
-/// Runs the command.
-pub async fn run(args: Args) -> Outcome {
-    let archive = args.keys.attach_to(&args.storage.storage)?;
-    make(&archive, args.at.as_deref(), &args.room, args.output).await
-}
 
 /// Creates a snapshot from an archive, and prints the result.
 pub(super) async fn make(
