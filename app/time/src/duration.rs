@@ -2,8 +2,6 @@
 
 use std::time::Duration;
 
-use crate::characters;
-
 const HOUR: Duration = Duration::from_secs(3600);
 const DAY: Duration = Duration::from_secs(24 * 3600);
 const WEEK: Duration = Duration::from_secs(7 * 24 * 3600);
@@ -29,10 +27,6 @@ pub enum DurationScale {
 
 /// Parses a duration. Callers show its [warning](duration_warning).
 pub fn parse_duration(text: &str) -> Result<Duration, DurationError> {
-    // What earlier releases accepted keeps its meaning.
-    if let Ok(duration) = humantime::parse_duration(text) {
-        return Ok(duration);
-    }
     let normalized: String = tokens(text).iter().map(|token| normalize(token)).collect();
     let duration =
         humantime::parse_duration(&normalized).map_err(|error| DurationError(error.to_string()))?;
@@ -50,7 +44,7 @@ pub fn duration_warning(text: &str, scale: DurationScale) -> Option<String> {
     let meaning = if has_doubtful_minutes(&units) || (scale == DurationScale::Long && is_only("m"))
     {
         "minutes, not months"
-    } else if has_doubtful_months(&units) || (scale == DurationScale::Short && is_only("M")) {
+    } else if scale == DurationScale::Short && is_only("M") {
         "months, not minutes"
     } else {
         return None;
@@ -88,16 +82,17 @@ fn units(text: &str) -> Vec<(String, Duration)> {
 
 /// Splits a text into runs of letters and runs of other characters.
 fn tokens(text: &str) -> Vec<String> {
-    let characters: Vec<char> = characters::normalized(text).chars().collect();
+    let characters: Vec<char> = text.chars().collect();
     characters
         .chunk_by(|a, b| a.is_alphabetic() == b.is_alphabetic())
         .map(String::from_iter)
         .collect()
 }
 
+/// `humantime` lacks `mo`, and the upper-case units that Kubernetes objects may have.
 fn normalize(token: &str) -> String {
     let lower = token.to_ascii_lowercase();
-    if token == "M" || matches!(lower.as_str(), "mo" | "mos" | "mon" | "mons") {
+    if token == "M" || lower == "mo" {
         "months".to_owned()
     } else {
         lower
@@ -113,10 +108,9 @@ mod tests {
     const YEAR: u64 = 31_557_600;
 
     #[test]
-    fn unambiguous_units_ignore_case_and_earlier_forms_keep_their_meaning() {
+    fn unambiguous_units_ignore_case() {
         for (text, seconds) in [
             ("7D", 604_800),
-            ("７ｄ", 604_800),
             ("1W", 604_800),
             ("24H", 86_400),
             ("2 Days", 172_800),
@@ -124,7 +118,6 @@ mod tests {
             ("1mo", MONTH),
             ("1Y6M", YEAR + 6 * MONTH),
             ("1y6m", YEAR + 360),
-            ("1h1M", 3600 + MONTH),
             ("0", 0),
         ] {
             assert_eq!(
@@ -133,7 +126,7 @@ mod tests {
                 "{text}"
             );
         }
-        for text in ["1H30M", "5M30S", "7", "", "D", "-1D", "7X"] {
+        for text in ["1H30M", "1h30M", "5M30s", "7", "", "D", "-1D", "7X"] {
             assert!(parse_duration(text).is_err(), "{text}");
         }
     }
@@ -144,8 +137,6 @@ mod tests {
             ("1y6m", Any),
             ("1 Year 6m", Short),
             ("3m15d", Any),
-            ("1h30M", Any),
-            ("5M30s", Long),
             ("10M", Short),
             ("84m", Long),
         ] {

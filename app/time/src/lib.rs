@@ -1,15 +1,11 @@
-//! Parses points in time, durations, time zones and schedules as people write them, and shows timestamps.
+//! Parses points in time, durations, time zones and schedules, and shows timestamps.
 
-mod abbreviations;
-mod characters;
 mod display;
 mod duration;
-mod languages;
 mod point;
 mod rounding;
 mod schedule;
 mod wall_clock;
-mod words;
 mod zone;
 
 pub use display::{line, show};

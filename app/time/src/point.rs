@@ -1,15 +1,12 @@
 //! Points in time as flags take them.
 //!
-//! A TSO, Unix time, RFC 3339 with offset, BR's `2006-01-02 15:04:05+0800`, `-10m` (before now) or `latest`; and what a
-//! clock on the wall shows, see [`wall_clock`](super::wall_clock). "Now" and "latest" of the cluster are given by the
-//! caller.
+//! A TSO, Unix time, `-10m` (before now), `latest`, or a [calendar time](super::wall_clock). "Now" and "latest" of the cluster are given
+//! by the caller.
 
 use std::time::Duration;
 
-use jiff::{Timestamp, ZonedDateTime};
 use pitr_format::Ts;
 
-use crate::characters::normalized;
 use crate::duration::{DurationScale, duration_warning, parse_duration};
 use crate::wall_clock::{self, Here};
 use crate::zone::{UnknownZone, local_clock};
@@ -48,24 +45,6 @@ pub enum TimeError {
          a field that ends with `_str`, as text"
     )]
     RoundedNumber(String),
-    /// A day is no moment.
-    #[error("`{text}` has no time of day: use `{paste}`, or change it to the intended time")]
-    NoTime {
-        /// What was given.
-        text: String,
-        /// Its begin.
-        paste: String,
-    },
-    /// `12/11/2026` is a day of November for some and of December for others.
-    #[error("`{text}` is ambiguous: use `{day_first}` or `{month_first}`")]
-    TwoDays {
-        /// What was given.
-        text: String,
-        /// If the day stands before the month.
-        day_first: String,
-        /// If the month stands before the day.
-        month_first: String,
-    },
     /// A local time on a machine whose time zone is unknown.
     #[error(
         "`{text}` is a local time, but the time zone of this machine is unknown: {reason}. Correct that, or add the \
@@ -77,30 +56,16 @@ pub enum TimeError {
         /// Which name is wrong.
         reason: UnknownZone,
     },
-    /// An unknown abbreviation or remark, which may name a time zone.
+    /// `10:00 CST`, `11:08 pm`
     #[error(
-        "`{text}`: the time zone `{zone}` is unknown. Replace it with the UTC offset; if the time is local to this \
-         machine, use `{paste}`"
+        "`{text}`: `{word}` is not the full name of a time zone. Write a 24-hour time with a zone or a UTC offset, like \
+         `20:48 Asia/Tokyo` or `20:48+09:00`"
     )]
-    ForeignZone {
+    NotAZone {
         /// What was given.
         text: String,
         /// The word behind the time.
-        zone: String,
-        /// The same time in the zone of this machine.
-        paste: String,
-    },
-    /// The abbreviation of a time zone that is not the zone of this machine.
-    #[error(
-        "`{text}`: `{zone}` is not the time zone of this machine at that time. Use a UTC offset instead: {choices}"
-    )]
-    AmbiguousZone {
-        /// What was given.
-        text: String,
-        /// The abbreviation.
-        zone: String,
-        /// The time in each zone that has this abbreviation.
-        choices: String,
+        word: String,
     },
     /// Clocks that were put back show a time twice, and none of what they skip when they are put forward.
     #[error(
@@ -114,7 +79,7 @@ pub enum TimeError {
         /// By the clock after it.
         later: String,
     },
-    /// `10:00 UTC (UTC+8)`
+    /// `10:00+01:00 Asia/Tokyo`
     #[error("`{0}` has time zones with different offsets: remove the wrong one")]
     ConflictingZones(String),
     /// A printed point of which only one form was edited.
@@ -126,14 +91,9 @@ pub enum TimeError {
 }
 
 impl Point {
-    /// The [warning](duration_warning) for the duration of a relative time, or what was ignored or assumed in another time.
+    /// The [warning](duration_warning) for the duration of a relative time.
     pub fn warning(text: &str, scale: DurationScale) -> Option<String> {
-        if let Some(span) = relative_part(&normalized(text)) {
-            return duration_warning(span, scale);
-        }
-        let here = Here::now();
-        let warnings = wall_clock::read(text, &here).ok()?.warnings;
-        (!warnings.is_empty() && read_repeated(text, &here).is_none()).then(|| warnings.join("; "))
+        duration_warning(text.trim().strip_prefix('-')?, scale)
     }
 
     /// Reads any of the forms.
@@ -166,11 +126,6 @@ impl Point {
     }
 }
 
-/// The duration in `-1h` or `1h ago`.
-fn relative_part(text: &str) -> Option<&str> {
-    text.strip_prefix('-').or_else(|| text.strip_suffix(" ago"))
-}
-
 fn read_ahead_at(text: &str, here: &Here) -> Result<(Point, bool), TimeError> {
     // The last time until then is the next one from now on.
     let in_a_day = here.in_a_day().ok_or_else(|| unknown(text))?;
@@ -183,7 +138,7 @@ fn read_at(text: &str, here: &Here) -> Result<(Point, bool), TimeError> {
 
 /// Reads one point in several forms, as commands print it: `TSO (LOCAL; UTC)`, `TSO LOCAL`, or a part of these.
 fn read_repeated(given: &str, here: &Here) -> Option<Result<(Point, bool), TimeError>> {
-    let mut text = normalized(given);
+    let mut text = given.trim().to_owned();
     if let Some((first, rest)) = text.split_once(' ')
         && matches!(read_number(first, given), Some(Ok((Point::Tso(_), _))))
     {
@@ -216,24 +171,20 @@ fn read_repeated(given: &str, here: &Here) -> Option<Result<(Point, bool), TimeE
 }
 
 fn read_single(given: &str, here: &Here) -> Result<(Point, bool), TimeError> {
-    let text = &normalized(given)[..];
+    let text = given.trim();
     if text == "latest" {
         return Ok((Point::Latest, false));
     }
-    if let Some(span) = relative_part(text) {
+    if let Some(span) = text.strip_prefix('-') {
         // `-10M` is ten months, and often meant as minutes.
         let is_open = span.contains('M');
         let span = parse_duration(span).map_err(|_| unknown(given))?;
         return Ok((Point::Ago(span), is_open));
     }
-    // `date -d` and systemd write Unix time with an `@`.
-    if let Some(number) = read_number(text.strip_prefix('@').unwrap_or(text), given) {
+    if let Some(number) = read_number(text, given) {
         return number;
     }
-    let (at, is_open) = match parse_instant(text) {
-        Some(at) => (at, false),
-        None => (wall_clock::read(given, here)?.at.timestamp(), true),
-    };
+    let (at, is_open) = wall_clock::read(given, here)?;
     let ms = u64::try_from(at.as_millisecond()).map_err(|_| unknown(given))?;
     Ok((Point::Instant(ms), is_open))
 }
@@ -275,33 +226,13 @@ fn read_number(text: &str, given: &str) -> Option<Result<(Point, bool), TimeErro
     })
 }
 
-/// RFC 3339, or BR's form with a blank and an offset without colon; seconds may be left out. A blank may stand before the
-/// offset, as `br log status` prints it.
-fn parse_instant(text: &str) -> Option<Timestamp> {
-    // A `Timestamp` would ignore a zone in brackets that contradicts the offset.
-    if text.contains('[') && text.parse::<ZonedDateTime>().is_err() {
-        return None;
-    }
-    if let Ok(at) = text.parse::<Timestamp>() {
-        return Some(at);
-    }
-    let formats = [
-        "%Y-%m-%d %H:%M:%S%.f %z",
-        "%Y-%m-%dT%H:%M:%S%.f %z",
-        "%Y-%m-%d %H:%M %z",
-        "%Y-%m-%dT%H:%M %z",
-        "%Y-%m-%d %H:%M:%S%.f %:z",
-    ];
-    let parse = |format: &&str| Timestamp::strptime(format, text).ok();
-    formats.iter().find_map(parse)
-}
-
 pub(super) fn unknown(text: &str) -> TimeError {
     TimeError::Unknown(text.to_owned())
 }
 
 #[cfg(test)]
 mod tests {
+    use jiff::Timestamp;
     use jiff::tz::TimeZone;
     use proptest::prelude::*;
 
@@ -431,7 +362,9 @@ mod tests {
             ("2026-12-17T20:48:05", "2026-12-17T19:48:05Z"),
             ("2026-12-17 20:48:00.250", "2026-12-17T19:48:00.25Z"),
             ("2026-07-17 20:48", "2026-07-17T18:48:00Z"),
-            ("2026-12-17 20:48 CET", "2026-12-17T19:48:00Z"),
+            ("2026-12-17 8:05", "2026-12-17T07:05:00Z"),
+            ("2026-12-17 20:48 Asia/Shanghai", "2026-12-17T12:48:00Z"),
+            ("2026-12-17T20:48[America/Toronto]", "2026-12-18T01:48:00Z"),
             ("2026-12-17 20:48 UTC", "2026-12-17T20:48:00Z"),
             // The last time that the clock showed it.
             ("17:30", "2026-12-18T16:30:00Z"),
@@ -439,6 +372,10 @@ mod tests {
             ("20:48", "2026-12-17T19:48:00Z"),
             ("8:05", "2026-12-18T07:05:00Z"),
             ("17:00 UTC", "2026-12-17T17:00:00Z"),
+            ("17:00Z", "2026-12-17T17:00:00Z"),
+            // It is 00:30 of the next day there.
+            ("00:15+08:00", "2026-12-18T16:15:00Z"),
+            ("00:15 Asia/Shanghai", "2026-12-18T16:15:00Z"),
         ] {
             assert_eq!(in_berlin(text), Ok((utc.to_owned(), true)), "{text}");
         }
@@ -453,121 +390,17 @@ mod tests {
     }
 
     #[test]
-    fn times_mean_the_same_however_they_were_copied() {
-        for text in [
-            "2026-12-11 23:46:52",
-            "2026/12/11 23:46:52",
-            "2026.12.11 23:46:52",
-            "2026-12-11 11:46:52 PM",
-            "2026-12-11 11:46:52pm",
-            "2026-12-11, 11:46:52 p.m.",
-            // Log files of TiKV and of Python.
-            "[2026/12/11 23:46:52.000 +01:00]",
-            "2026-12-11 23:46:52,000",
-            // `date`, mails, browsers.
-            "Fri Dec 11 23:46:52 CET 2026",
-            "Fri Dec 11 11:46:52 PM CET 2026",
-            "Fri, 11 Dec 2026 23:46:52 +0100",
-            "Fri Dec 11 2026 23:46:52 GMT+0100 (Central European Standard Time)",
-            "December 11, 2026 at 11:46:52\u{202F}PM",
-            "2026-12-11 22:46:52 GMT",
-            "2026-12-11 17:46:52 America/New_York",
-            // Other blanks, dashes and digits, and marks that nobody sees.
-            "\u{200E}2026\u{2011}12\u{2011}11\u{A0}\u{2003}23:46:52\u{FEFF}\n",
-            "２０２６－１２－１１　２３：４６：５２",
-        ] {
-            let (at, _) = in_berlin(text).unwrap_or_else(|error| panic!("{text}: {error}"));
-            assert_eq!(at, "2026-12-11T22:46:52Z", "{text}");
-        }
-        for (text, utc) in [
-            ("05:08 AM", "2026-12-18T04:08:00Z"),
-            ("11:08 pm", "2026-12-17T22:08:00Z"),
-            ("12:00 AM", "2026-12-17T23:00:00Z"),
-            ("12:30 PM", "2026-12-18T11:30:00Z"),
-            // Only one order of day and month makes a date.
-            ("20.12.2026 23:46", "2026-12-20T22:46:00Z"),
-            ("12/20/2026, 11:46:00 PM", "2026-12-20T22:46:00Z"),
-            ("11/11/2026 10:00", "2026-11-11T09:00:00Z"),
-        ] {
-            assert_eq!(in_berlin(text), Ok((utc.to_owned(), true)), "{text}");
-        }
-        let dash = Point::parse("\u{2013}10m").unwrap();
-        assert_eq!(dash, Point::Ago(Duration::from_secs(600)));
-    }
-
-    #[test]
-    fn times_are_accepted_as_other_programs_print_them() {
-        for (text, utc) in [
-            // Go
-            (
-                "2026-12-16 03:21:33.123456789 +0000 UTC",
-                "2026-12-16T03:21:33.123Z",
-            ),
-            (
-                "2026-12-16 11:21:33 +0800 CST m=+0.01",
-                "2026-12-16T03:21:33Z",
-            ),
-            ("2026-12-16 06:21:33 +0300 +03", "2026-12-16T03:21:33Z"),
-            // systemd
-            ("Wed 2026-12-16 03:21:33 UTC", "2026-12-16T03:21:33Z"),
-            // syslog has no year.
-            ("Dec 16 04:21:33", "2026-12-16T03:21:33Z"),
-            ("Dec 26 04:21:33", "2025-12-26T03:21:33Z"),
-            // Access logs
-            ("[16/Dec/2026:03:21:33 +0000]", "2026-12-16T03:21:33Z"),
-            ("16/Oct/2026:03:21:33 +0000", "2026-10-16T03:21:33Z"),
-            ("2026年12月16日 04:21:33", "2026-12-16T03:21:33Z"),
-            ("@1798255293", "2026-12-26T03:21:33Z"),
-        ] {
-            let read = in_berlin(text).map(|(at, _)| at);
-            assert_eq!(read, Ok(utc.to_owned()), "{text}");
-        }
-        assert_eq!(resolved("5 minutes ago"), resolved("-5m"));
-        assert_eq!(resolved("1 hour ago"), resolved("-1h"));
-    }
-
-    #[test]
-    fn a_zone_in_parentheses_is_applied() {
-        for time in [
-            "10:00:00 (UTC+8)",
-            "10:00(GMT +08:00)",
-            "１０：００（ＵＴＣ＋８）",
-            "10:00（北京时间）",
-            "10:00（北京时间，UTC+8）",
-            "10:00【东八区】",
-            "北京时间10点",
-            "10:00 CST (China Standard Time)",
-            "10:00 (Asia/Shanghai",
-            "10:00 (Hong Kong time)",
-            "11:00 (JST)",
-            "11:00 日本時間",
-            "07:30 (UTC+5:30)",
-            "01:00 (-01:00)",
-            "02:00 (utc)",
-            "03:00 (local time)",
-            "(Sun) 3:00 (UTC+13) PM",
-        ] {
-            let text = format!("2026-12-06 {time}");
-            assert_eq!(
-                in_berlin(&text),
-                Ok(("2026-12-06T02:00:00Z".to_owned(), true)),
-                "{text}"
-            );
-            assert_eq!(Point::warning(&text, DurationScale::Any), None, "{text}");
-        }
-    }
-
-    #[test]
     fn a_part_that_cannot_be_applied_is_reported() {
         for (text, reason) in [
-            ("10:00 UTC CET", "different offsets"),
-            ("10:00 +0100 UTC", "different offsets"),
-            ("2026-12-06T10:00:00Z（北京时间）", "different offsets"),
+            ("10:00+0100 UTC", "different offsets"),
+            ("2026-12-06T10:00:00Z Asia/Tokyo", "different offsets"),
             ("2026-12-06T10:00:00+01:00[Asia/Tokyo]", "different offsets"),
-            ("10:00（莫斯科时间）", "`莫斯科时间` is unknown"),
-            ("10:00 (UTC+25)", "`UTC+25` is unknown"),
-            ("10:00 (CST)", "10:00:00+08:00"),
-            ("12/11/2026 10:00 JST", "`2026-11-12 10:00:00 (JST)`"),
+            ("2026-07-17 20:48 EST", "`EST` is not"),
+            ("2026-07-17 20:48 CET", "`CET` is not"),
+            ("2026-07-17T20:48[MST]", "`MST` is not"),
+            ("10:00 UTC+8", "`UTC+8` is not"),
+            ("11:08 pm", "`pm` is not"),
+            ("20:48 Europe/Berlim", "`Europe/Berlim` is not"),
             (
                 "470629699633807361 (2020-01-01T00:00:00Z)",
                 "different points",
@@ -577,49 +410,6 @@ mod tests {
             let error = in_berlin(text).unwrap_err().to_string();
             assert!(error.contains(text) && error.contains(reason), "{error}");
         }
-        let browser = "Sun Dec 06 2026 10:00:00 GMT+0300 (Москва, стандартное время)";
-        assert_eq!(in_berlin(browser).unwrap().0, "2026-12-06T07:00:00Z");
-        let warning = Point::warning(browser, DurationScale::Any).unwrap();
-        assert!(warning.contains("Москва"), "{warning}");
-    }
-
-    #[test]
-    fn times_are_read_in_other_languages() {
-        let shanghai = here("2026-12-06T23:30:00[Asia/Shanghai]");
-        let read = |text| read_by(read_at, &shanghai, text).map(|(at, _)| at);
-        // The output of `date`, `date +%c` and `date +%r` with the locales of glibc.
-        let chinese = "2026年 12月 06日 星期日 14:05:09 CST";
-        for text in [
-            chinese,
-            "2026年12月06日 星期日 14时05分09秒",
-            "西元2026年12月06日 (週日) 14時05分09秒 CST",
-            "下午 02时05分09秒",
-            "2026年 12月  6日 日曜日 14:05:09 CST",
-            "午後02時05分09秒",
-            "2026. 12. 06. (일) 14:05:09 CST",
-            "2026년 12월 06일 (일) 오후 02시 05분 09초",
-            "So 6. Dez 14:05:09 CST 2026",
-            "dim. 06 déc. 2026 14:05:09 CST",
-            "dom 06 dic 2026 14:05:09 CST",
-            "Вс 06 дек 2026 14:05:09 CST",
-            "Sunday 06 December 2026 02:05:09 PM CST",
-        ] {
-            assert_eq!(read(text), Ok("2026-12-06T06:05:09Z".to_owned()), "{text}");
-        }
-        for (text, utc) in [
-            ("下午2:05", "12-06T06:05"),
-            ("14时05分", "12-06T06:05"),
-            ("2026/12/6 下午14:05", "12-06T06:05"),
-            ("12月5号晚上8点半", "12-05T12:30"),
-            ("2026 年 12 月 5 日 中午 11 点 5 分", "12-05T03:05"),
-            ("凌晨12:30", "12-05T16:30"),
-            ("mar 03 mar 2026 14:05", "03-03T06:05"),
-        ] {
-            assert_eq!(read(text), Ok(format!("2026-{utc}:00Z")), "{text}");
-        }
-        let abroad = wall_clock::read(chinese, &here("2026-12-18T17:30:00[UTC]")).unwrap();
-        assert_eq!(abroad.at.timestamp().to_string(), "2026-12-06T06:05:09Z");
-        assert!(abroad.warnings[0].contains("China Standard Time"));
     }
 
     #[test]
@@ -637,7 +427,7 @@ mod tests {
             for text in [
                 format!("({local}; {utc})"),
                 format!("{local};"),
-                format!("`{utc}`"),
+                format!("{utc})"),
             ] {
                 assert_eq!(resolved(&text), Ts::compose(NOW.physical_ms(), 0), "{text}");
             }
@@ -661,36 +451,32 @@ mod tests {
         let first = shown("2026-10-25T00:30:00Z");
         assert_eq!(read("2026-10-25T02:10:00+01:00", "02:30"), first);
         assert!(read("2026-10-25T05:00:00+01:00", "02:30").is_err());
-        // The abbreviation tells them apart.
-        let later = "2026-10-25T05:00:00+01:00";
-        assert_eq!(read(later, "02:30 CEST"), first);
-        assert_eq!(
-            read(later, "2026-10-25 02:30 CET"),
-            shown("2026-10-25T01:30:00Z")
-        );
+        // The offset tells them apart.
+        assert_eq!(read("2026-10-25T05:00:00+01:00", "02:30+02:00"), first);
         // Clocks that are put forward skip it.
         let yesterday = shown("2026-03-28T01:30:00Z");
         assert_eq!(read("2026-03-29T01:45:00+01:00", "02:30"), yesterday);
         assert!(read("2026-03-29T03:10:00+02:00", "02:30").is_err());
     }
 
-    /// Texts for the same time, of log files, spreadsheets, browsers, `date` and mails.
-    const FORMS: [&str; 8] = [
-        "%Y-%m-%d %H:%M:%S",
-        "%Y/%m/%d %I:%M:%S %p",
-        "%d.%m.%Y %H:%M:%S",
-        "%m/%d/%Y, %-I:%M:%S %p",
-        "%d/%m/%Y %H:%M:%S",
-        "%a %b %e %H:%M:%S %Z %Y",
-        "%a, %d %b %Y %H:%M:%S %z",
-        "%a %b %d %Y %H:%M:%S GMT%z (%Z)",
+    /// Texts for the same time, of which some are not accepted.
+    const FORMS: [&str; 9] = [
+        "%F %T",
+        "%FT%T%:z",
+        "%F %T %z",
+        "%F %T %Q",
+        "%F %T %Z",
+        "%F %T %z %Z",
+        "%F %I:%M:%S %p",
+        "%F %T (UTC%:z)",
+        "%d/%m/%Y %T",
     ];
 
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(500))]
 
         #[test]
-        fn a_time_is_read_as_the_moment_that_was_meant_or_refused_with_it(
+        fn a_time_is_read_as_the_moment_that_was_meant_or_refused(
             // A third of them in the hours around changes of the clocks in New York and Berlin.
             second in prop_oneof![
                 1_500_000_000..2_500_000_000_i64,
@@ -708,11 +494,11 @@ mod tests {
             let here = Here { zone: Ok(zone), now: "2026-12-18T17:30:00Z".parse().unwrap() };
             match read_at(&text, &here) {
                 Ok((read, _)) => prop_assert_eq!(read, Point::Instant(second as u64 * 1000), "{}", text),
-                Err(refused) => {
-                    let refused = refused.to_string();
-                    let local = meant.strftime("`%Y-%m-%d %H:%M:%S").to_string();
-                    prop_assert!(refused.contains(&local), "{}: {}", text, refused);
+                Err(TimeError::ClockChange { earlier, later, .. }) => {
+                    let paste = meant.strftime("%F %T%:z").to_string();
+                    prop_assert!([earlier, later].contains(&paste), "{}", text);
                 }
+                Err(_) => prop_assert!(FORMS[4..].contains(&form), "{}", text),
             }
         }
 
@@ -728,7 +514,7 @@ mod tests {
             zone: Err(UnknownZone::Variable("America/New_Yrok".to_owned())),
             ..here("2026-12-18T17:30:00[UTC]")
         };
-        for text in ["2026-12-17 20:48", "20:48", "20:48 CET", "2026-12-17"] {
+        for text in ["2026-12-17 20:48", "20:48"] {
             let refused = read_at(text, &nowhere).unwrap_err().to_string();
             assert!(refused.contains("`TZ` is `America/New_Yrok`"), "{refused}");
         }
@@ -761,39 +547,14 @@ mod tests {
     #[test]
     fn an_error_contains_a_time_that_is_accepted() {
         for (text, pastes) in [
-            ("2026-12-17", &["2026-12-17 00:00:00+01:00"][..]),
-            (
-                "2026-07-17 20:48:00.25 EST",
-                &["2026-07-17 20:48:00.25-05:00"],
-            ),
-            ("2026-12-17 20:48 CEST", &["2026-12-17 20:48:00+02:00"]),
-            ("2026-12-17 20:48 XYZT", &["2026-12-17 20:48:00+01:00"]),
-            (
-                "Sat Dec 26 11:21:33 CST 2026",
-                &["2026-12-26 11:21:33+08:00", "2026-12-26 11:21:33-06:00"],
-            ),
-            // It is 00:30 of the next day in China, and 10:30 in Chicago.
-            (
-                "00:15 CST",
-                &["2026-12-19 00:15:00+08:00", "2026-12-18 00:15:00-06:00"],
-            ),
-            // November for some, December for others.
-            (
-                "12/11/2026",
-                &["2026-11-12 00:00:00+01:00", "2026-12-11 00:00:00+01:00"],
-            ),
-            (
-                "12.11.2026 23:46",
-                &["2026-11-12 23:46:00+01:00", "2026-12-11 23:46:00+01:00"],
-            ),
             // Shown twice, and never.
             (
                 "2026-10-25 02:30",
-                &["2026-10-25 02:30:00+02:00", "2026-10-25 02:30:00+01:00"],
+                ["2026-10-25 02:30:00+02:00", "2026-10-25 02:30:00+01:00"],
             ),
             (
                 "2026-03-29 02:30",
-                &["2026-03-29 01:30:00+01:00", "2026-03-29 03:30:00+02:00"],
+                ["2026-03-29 01:30:00+01:00", "2026-03-29 03:30:00+02:00"],
             ),
         ] {
             let refused = in_berlin(text).unwrap_err().to_string();
@@ -811,28 +572,31 @@ mod tests {
             "12ab",
             "25:00",
             "2026-13-01 10:00",
-            "13:08 PM",
-            "5 pm",
             "20.48",
-            "11/12/26 10:00",
-            "Mon Dec 11 10:00 2026",
-            "10:00 11:00",
-            "10:00 AM PM",
-            "10:00 +1:2",
-            "10:00 (UTC) yesterday",
-            "6 marras 2026 10:00",
-            "２０２６年13月6日 14时05分",
-            "2026年12月06日 星期一 14:05",
-            "26年12月 14:05",
-            "14时09秒",
-            "晚上12点",
-            "上午14:05",
-            "－１０",
-            "Feb 30 10:00",
-            "10:00 +\u{20AC}1",
-            "10:00 ++1",
-            "2026-12-17 20:48 Europe/Berlim",
+            ":30",
+            "5 minutes ago",
             "yesterday 10:00",
+            // They are valid names of pins.
+            "2026-12-17",
+            "2026-12-17T10",
+            "20261217T101500Z",
+            // Periods.
+            "10:00 11:00",
+            "20:48-21:00",
+            "10-11:00",
+            // Each has a part that must not be ignored.
+            "11:08pm",
+            "10:00 +1:2",
+            "10:00 +01:00 +02:00",
+            "10:00 UTC CET",
+            "10:00 (UTC+8)",
+            "10:00 (-01:00)",
+            "10:00 tz=utc",
+            "10:00[+08:00]",
+            "10:00 北京时间",
+            "下午2:05",
+            "12/11/2026 10:00",
+            "Fri Dec 11 23:46:52 CET 2026",
         ] {
             let refused = Point::parse(text).unwrap_err();
             assert_eq!(refused, TimeError::Unknown(text.to_owned()));

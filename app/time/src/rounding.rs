@@ -4,7 +4,6 @@
 use pitr_format::Ts;
 
 use crate::Point;
-use crate::characters::normalized;
 
 /// The distance between neighboring doubles of the size of a TSO, from 1994 to 2039.
 const DOUBLE_STEP: u64 = 64;
@@ -14,7 +13,7 @@ const SPREADSHEET_STEP: u64 = 1000;
 /// Returns the TSO in `text` if it may be rounded, and its largest distance from the original.
 pub fn possibly_rounded(text: &str) -> Option<(Ts, u64)> {
     match Point::parse(text) {
-        Ok(Point::Tso(ts)) if !normalized(text).starts_with('0') => Some((ts, rounding_step(ts)?)),
+        Ok(Point::Tso(ts)) if !text.trim_start().starts_with('0') => Some((ts, rounding_step(ts)?)),
         _ => None,
     }
 }

@@ -16,16 +16,6 @@ use crate::zone::by_name;
 const FIELDS: usize = 5;
 /// Occurrences that are enough to include one whole hour of any schedule.
 const SAMPLED_OCCURRENCES: usize = 120;
-/// The shorthands of cron, and their fields.
-const SHORTHANDS: [(&str, &str); 7] = [
-    ("@hourly", "0 * * * *"),
-    ("@daily", "0 0 * * *"),
-    ("@midnight", "0 0 * * *"),
-    ("@weekly", "0 0 * * 0"),
-    ("@monthly", "0 0 1 * *"),
-    ("@yearly", "0 0 1 1 *"),
-    ("@annually", "0 0 1 1 *"),
-];
 
 /// Minute, hour, day of the month, month and day of the week as in cron, then a zone of the IANA time zone database; without one: UTC.
 ///
@@ -83,7 +73,7 @@ impl Schedule {
     }
 }
 
-/// Returns the five fields of cron and the time zone, which may be the last word or a `CRON_TZ=` prefix.
+/// Returns the pattern of cron and the time zone, which may be the last word or a `CRON_TZ=` prefix.
 fn fields_and_zone(words: &[&str]) -> Result<(String, TimeZone), String> {
     let prefixed = words.split_first().and_then(|(first, rest)| {
         let name = first
@@ -93,15 +83,7 @@ fn fields_and_zone(words: &[&str]) -> Result<(String, TimeZone), String> {
     });
     let (prefix, words) = prefixed.unwrap_or((None, words));
     let (fields, rest) = match words {
-        [first, rest @ ..] if first.starts_with('@') => {
-            let (_, fields) = SHORTHANDS
-                .iter()
-                .find(|(name, _)| name.eq_ignore_ascii_case(first))
-                .ok_or_else(|| {
-                    format!("{first} is not one of @hourly, @daily, @weekly, @monthly and @yearly")
-                })?;
-            ((*fields).to_owned(), rest)
-        }
+        [first, rest @ ..] if first.starts_with('@') => ((*first).to_owned(), rest),
         _ if words.len() < FIELDS => {
             let plural = if words.len() == 1 { "" } else { "s" };
             return Err(format!(
@@ -261,7 +243,7 @@ mod tests {
         ] {
             assert!(why(text).contains("remove the field for seconds"), "{text}");
         }
-        assert!(why("@reboot").contains("@daily"));
+        assert!(why("@nightly").contains("Example: `0 3"));
         assert!(why("CRON_TZ=UTC 0 3 * * * Europe/Berlin").contains("more than one time zone"));
         assert!(why("").contains("it has 0 fields"));
     }
