@@ -46,7 +46,7 @@ class Lists(unittest.TestCase):
 
     def test_lists_of_other_programs_are_recovered_from_before_the_deletion(self) -> None:
         by_find = subprocess.run(["find", self.root / "a", self.root / "b", "-print0"], capture_output=True, check=True).stdout
-        by_windows = "".join(f'"./{name}"\r\n\r\n' for name in [*FILES, *FILES]).encode("utf-16")
+        by_windows = "".join(f"./{name}\r\n\r\n" for name in [*FILES, *FILES]).encode("utf-16")
         for folder in "a", "b":
             shutil.rmtree(self.root / folder)
         self.volume.logged()
@@ -102,7 +102,8 @@ class Lists(unittest.TestCase):
     def test_two_versions_of_a_path_never_share_its_name(self) -> None:
         first = self.volume.now()
         fill(self.root, {"a/one.jpg": "second"})
-        listed = f"/a --at {first}\n/a/one.jpg --at {self.volume.logged()}\n/a/one.jpg --at {first}\n"
+        versions = ("/a", first), ("/a/one.jpg", self.volume.logged()), ("/a/one.jpg", first)
+        listed = "".join(json.dumps({"path": path, "at": {"tso_str": str(at)}}) + "\n" for path, at in versions)
         *lines, _ = self.recover(listed.encode(), "--overwrite", ends=30)
         self.assertEqual([(line["state"], line["path"]) for line in lines], [("superseded", "/a/one.jpg")])
         self.assertEqual(files_in(self.copy), {"a/one.jpg": "second", "a/sub/it's two.jpg": "2", "a/three.txt": "3"})

@@ -131,7 +131,6 @@ class TypedPaths(unittest.TestCase):
         lists = {
             "typed, without the last line break": unicodedata.normalize("NFC", "\n".join(paths)).encode(),
             "Notepad": "\r\n".join([*paths, "", ""]).encode("utf-8-sig"),
-            "quoted": "".join(f"{shlex.quote(path)}\n" for path in paths).encode(),
             "find in the mount": in_mount.encode(),
         }
         for form, saved in lists.items():

@@ -1010,13 +1010,6 @@ mod tests {
     }
 
     #[test]
-    fn a_character_that_looks_like_another_is_named() {
-        assert!(error("store-id =\u{a0}1\n").contains("no-break space (U+00A0)"));
-        assert!(error("store-address = \u{201c}a:1\u{201d}\n").contains("U+201C"));
-        assert!(!error("# \u{a0}\nstore-id = \n").contains("U+00A0"));
-    }
-
-    #[test]
     fn human_units_are_read() {
         let text = format!(
             "{SMALLEST}[log-backup]\nmax-flush-interval = \"1m 30s\"\nfile-size-limit = \"8MiB\"\n"

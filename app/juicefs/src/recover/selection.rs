@@ -547,7 +547,7 @@ mod tests {
         };
         let plain = identity("/a\n/b", None, true);
         assert_eq!(identity("/b\r\n/a\r\n/b\r\n", None, false), plain);
-        let timed = "/a\n/b --at 470648220876799999";
+        let timed = "/a\n2026-11-22 09:10:28 +00:00 to the end  /b --at 470648220876799999";
         assert_eq!(identity(timed, None, false), plain);
         for other in [
             identity(timed, None, true),
