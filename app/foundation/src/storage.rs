@@ -75,13 +75,13 @@ pub fn url_of_task(info: &StreamBackupTaskInfo) -> String {
     }
 }
 
-/// Quotes a URL for a shell, if it has characters that mean something there.
-pub fn quoted(url: &str) -> String {
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || "/-_.~:%+=,@".contains(c);
-    if url.chars().all(is_plain) {
-        url.to_owned()
+/// Quotes a word for a shell where that is needed. `shlex` would double the backslash of each `\xNN` in a printed path.
+pub fn quoted(word: &str) -> String {
+    let is_plain = |c: char| c.is_alphanumeric() || "/-_.:%+=,@".contains(c);
+    if !word.is_empty() && word.chars().all(is_plain) {
+        word.to_owned()
     } else {
-        format!("'{}'", url.replace('\'', "'\\''"))
+        format!("'{}'", word.replace('\'', "'\\''"))
     }
 }
 

@@ -141,22 +141,11 @@ fn handle(table: &Table, parts: &[Part]) -> Result<Vec<u8>, String> {
     Ok(handle)
 }
 
-fn from_hex(digits: &str) -> Option<Vec<u8>> {
-    let digit = |byte: u8| char::from(byte).to_digit(16).map(|digit| digit as u8);
-    let (pairs, []) = digits.as_bytes().as_chunks() else {
-        return None;
-    };
-    pairs
-        .iter()
-        .map(|&[high, low]| Some(digit(high)? << 4 | digit(low)?))
-        .collect()
-}
-
 impl Part {
     fn parse(position: usize, column: &Column, text: &str) -> Result<Self> {
         let kind = Kind::of(column)?;
         let bytes = match (kind, text.strip_prefix("0x")) {
-            (Kind::Binary | Kind::Bit(_), Some(digits)) => from_hex(digits),
+            (Kind::Binary | Kind::Bit(_), Some(digits)) => hex::decode(digits).ok(),
             (Kind::Bit(_), None) => text
                 .parse::<u64>()
                 .ok()

@@ -4,17 +4,18 @@
 use std::collections::BTreeSet;
 
 use pitr_format::backup_meta::LogBackupMeta;
-use pitr_format::object_name::{self, MetaName};
+use pitr_format::object_name::MetaName;
 use pitr_format::start_probe::StartProbe;
 use pitr_format::{Ts, backup_meta, checkpoint_ts, start_probe, truncate_safepoint};
 use pitr_storage::{ObjectInfo, SharedStorage, StorageErrorKind};
 
 use super::findings::{Findings, InspectError, walk};
-use super::objects::{Kind, read_name};
+use super::objects::read_name;
 use super::record::Record;
 use super::slices;
 use crate::damage::Damage;
 use crate::env::Env;
+use crate::layout;
 use crate::open::{ArchiveError, MetaContent, meta_paths, read_one};
 use crate::slices::Slice;
 
@@ -52,9 +53,9 @@ pub async fn contents(
     findings: &mut impl Findings,
 ) -> Result<Option<Contents>, InspectError> {
     let object = find(storage, path).await?;
-    let read = match read_name(path).kind {
-        Kind::Meta => meta(storage, env, path).await?,
-        Kind::Log | Kind::SchemaLog => {
+    let read = match read_name(path).object_type {
+        Some(layout::META) => meta(storage, env, path).await?,
+        Some(layout::LOG | layout::SCHEMA_LOG) => {
             log(storage, env, path, findings).await?;
             return Ok(None);
         }
@@ -166,15 +167,17 @@ async fn small(
     object: &ObjectInfo,
 ) -> Result<Result<Contents, Damage>, InspectError> {
     let path = object.path.as_str();
-    let kind = read_name(path).kind;
+    let object_type = read_name(path).object_type.unwrap_or_default();
     let known = [
-        Kind::Checkpoint,
-        Kind::BackupMeta,
-        Kind::Lock,
-        Kind::Start,
-        Kind::TruncateSafepoint,
+        layout::CHECKPOINT,
+        layout::BACKUP_META,
+        layout::LOCK,
+        layout::PROBE,
+        layout::START,
+        layout::RAW_KEYS,
+        layout::TRUNCATE_SAFEPOINT,
     ];
-    if !known.contains(&kind) {
+    if !known.contains(&object_type) {
         return Err(InspectError::UnknownKind);
     }
     if object.size > MAX_ROOT_OBJECT {
@@ -186,17 +189,17 @@ async fn small(
     }
     let bytes = storage.get(path).await?;
     let damage = |error: &dyn std::error::Error| Damage::new(path, error);
-    Ok(match kind {
-        Kind::Checkpoint => checkpoint_ts::decode(&bytes)
+    Ok(match object_type {
+        layout::CHECKPOINT => checkpoint_ts::decode(&bytes)
             .map(Contents::Checkpoint)
             .map_err(|error| damage(&error)),
-        Kind::TruncateSafepoint => truncate_safepoint::decode(&bytes)
+        layout::TRUNCATE_SAFEPOINT => truncate_safepoint::decode(&bytes)
             .map(Contents::TruncateSafepoint)
             .map_err(|error| damage(&error)),
-        Kind::Start if path == object_name::START_PROBE => start_probe::decode(&bytes)
+        layout::START => start_probe::decode(&bytes)
             .map(Contents::Start)
             .map_err(|error| damage(&error)),
-        Kind::BackupMeta => match backup_meta::decode(&bytes) {
+        layout::BACKUP_META => match backup_meta::decode(&bytes) {
             Ok(meta) => Ok(Contents::BackupMeta(meta)),
             Err(error @ backup_meta::BackupMetaError::Damaged(_)) => Err(damage(&error)),
             Err(error) => {

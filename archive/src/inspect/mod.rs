@@ -24,7 +24,7 @@ mod totals;
 pub use commits::commits;
 pub use contents::{Contents, contents};
 pub use findings::{Findings, InspectError};
-pub use objects::{Kind, Name, SPEED_TEST_PREFIX, list, read_name};
+pub use objects::{Name, SPEED_TEST_PREFIX, list, read_name};
 pub use record::{Op, Record};
 pub use search::{Keys, Wanted, search};
 pub use span::Span;

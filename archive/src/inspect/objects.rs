@@ -1,4 +1,4 @@
-//! What the name of an object says without reading it: its kind, its store and, as far as it can
+//! What the name of an object says without reading it: its type, its store and, as far as it can
 //! be known, the span of time outside of which it has no record. Names of forms that are not known
 //! span everything, so that no filter ever hides them.
 
@@ -10,7 +10,6 @@ use pitr_storage::{ObjectInfo, SharedStorage, StorageError};
 
 use super::span::Span;
 use crate::layout;
-pub use crate::layout::Kind;
 
 /// Beginning of the names of the temporary objects of `speed-test`.
 pub const SPEED_TEST_PREFIX: &str = "tikv-pitr/speed-test-";
@@ -20,8 +19,8 @@ const HOUR_MS: u64 = 60 * 60 * 1000;
 /// What a name says.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Name {
-    /// Kind.
-    pub kind: Kind,
+    /// The name of its [type](layout::ObjectType); `None` if it belongs to no archive.
+    pub object_type: Option<&'static str>,
     /// Store that wrote it.
     pub store: Option<u64>,
     /// No record is older.
@@ -31,6 +30,11 @@ pub struct Name {
 }
 
 impl Name {
+    /// Whether it is a log file, whose name has only the hour of its newest record.
+    pub fn is_log(&self) -> bool {
+        matches!(self.object_type, Some(layout::LOG | layout::SCHEMA_LOG))
+    }
+
     /// Whether the object may have a record of that time.
     pub fn may_meet(&self, span: Span) -> bool {
         let (earliest, latest) = (self.earliest, self.latest);
@@ -53,17 +57,16 @@ pub async fn list(
 
 /// Reads a name.
 pub fn read_name(path: &str) -> Name {
-    let kind = layout::find(path).map_or(Kind::Other, |object| object.kind);
     let nothing = Name {
-        kind,
+        object_type: layout::find(path).map(|object| object.name),
         store: None,
         earliest: None,
         latest: None,
     };
-    match kind {
-        Kind::Meta => meta(path).unwrap_or(nothing),
-        Kind::Log | Kind::SchemaLog => log(path, kind).unwrap_or(nothing),
-        Kind::Checkpoint => {
+    match nothing.object_type {
+        Some(layout::META) => meta(path).unwrap_or(nothing),
+        Some(log_type) if nothing.is_log() => log(path, log_type).unwrap_or(nothing),
+        Some(layout::CHECKPOINT) => {
             let stem = path.strip_prefix(CHECKPOINT_DIR);
             let stem = stem.and_then(|name| name.strip_suffix(CHECKPOINT_SUFFIX));
             let store = stem.and_then(|stem| stem.parse().ok());
@@ -78,7 +81,7 @@ fn meta(path: &str) -> Option<Name> {
     // Names of the first forms, and of metas without records, have no bounds.
     let bounded = !name.max_ts.is_zero();
     Some(Name {
-        kind: Kind::Meta,
+        object_type: Some(layout::META),
         store: name.store_id,
         earliest: bounded.then_some(name.min_ts),
         latest: bounded.then_some(name.max_ts),
@@ -86,12 +89,12 @@ fn meta(path: &str) -> Option<Name> {
 }
 
 /// `v1/YYYYMMDD/HH/STORE/[…/]MIN_TS-UUID.log`; day and hour are those of the newest record, in UTC.
-fn log(path: &str, kind: Kind) -> Option<Name> {
+fn log(path: &str, object_type: &'static str) -> Option<Name> {
     let mut parts = path.strip_prefix(ROOT_DIR)?.split('/');
     let (day, hour, store) = (parts.next()?, parts.next()?, parts.next()?);
     let earliest = parts.next_back()?.split_once('-')?.0.parse().ok()?;
     Some(Name {
-        kind,
+        object_type: Some(object_type),
         store: Some(store.parse().ok()?),
         earliest: Some(Ts::new(earliest)),
         latest: Some(end_of_hour(day, hour)?),
@@ -117,24 +120,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_kind_follows_from_the_name() {
-        for (path, kind) in [
-            ("backupmeta", Kind::BackupMeta),
-            ("backup.lock", Kind::Lock),
-            ("tikv-pitr/start.json", Kind::Start),
-            ("tikv-pitr/raw-keys.json", Kind::Start),
-            ("v1_stream_trancate_safepoint.txt", Kind::TruncateSafepoint),
-            ("v1/backupmeta/x.meta", Kind::Meta),
-            ("v1/backupmeta/x.txt", Kind::Other),
-            ("v1/global_checkpoint/1.ts", Kind::Checkpoint),
-            ("v1/migrations/00000001.mgrt", Kind::Migration),
-            ("v1/20261122/02/1/5-u.log", Kind::Log),
-            ("v1/20261122/02/1/schema-meta/5-u.log", Kind::SchemaLog),
-            ("tikv-pitr/speed-test-1/small-0", Kind::SpeedTest),
-            ("notes.txt", Kind::Other),
+    fn the_type_follows_from_the_name() {
+        for (path, name) in [
+            ("backupmeta", "backup-meta"),
+            ("backup.lock", "lock"),
+            ("tikv-pitr/start.json", "start"),
+            ("tikv-pitr/raw-keys.json", "raw-keys"),
+            ("v1_stream_trancate_safepoint.txt", "truncate-safepoint"),
+            ("v1/backupmeta/x.meta", "meta"),
+            ("v1/backupmeta/x.txt", "br-object"),
+            ("v1/global_checkpoint/1.ts", "checkpoint"),
+            ("v1/migrations/00000001.mgrt", "migration"),
+            ("v1/20261122/02/1/5-u.log", "log"),
+            ("v1/20261122/02/1/schema-meta/5-u.log", "schema-log"),
+            ("tikv-pitr/speed-test-1/small-0", "speed-test"),
         ] {
-            assert_eq!(read_name(path).kind, kind, "{path}");
+            assert_eq!(read_name(path).object_type, Some(name), "{path}");
         }
+        assert_eq!(read_name("notes.txt").object_type, None);
         assert_eq!(read_name("v1/global_checkpoint/14.ts").store, Some(14));
     }
 

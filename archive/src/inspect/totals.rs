@@ -9,10 +9,11 @@ use pitr_proto::backup::DataFileInfo;
 use pitr_storage::{ObjectInfo, SharedStorage, StorageError};
 
 use super::findings::walk;
-use super::objects::{Kind, read_name};
+use super::objects::read_name;
 use super::span::Span;
 use crate::damage::Damage;
 use crate::env::Env;
+use crate::layout;
 use crate::open::MetaContent;
 use crate::slices::Slice;
 
@@ -76,12 +77,12 @@ pub async fn totals(
     let mut tally = Tally::default();
     let mut metas = Vec::new();
     for object in storage.list("v1/").await? {
-        match read_name(&object.path).kind {
-            Kind::Meta => {
+        match read_name(&object.path).object_type {
+            Some(layout::META) => {
                 tally.totals.metas.add(object.size);
                 metas.push(object.path);
             }
-            Kind::Log | Kind::SchemaLog => {
+            Some(layout::LOG | layout::SCHEMA_LOG) => {
                 tally.totals.logs.add(object.size);
                 tally.listed.push(Listed {
                     object,

@@ -11,9 +11,9 @@ use pitr_foundation::storage_url::environment;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::Outcome;
 use super::args::OutputArgs;
 use super::variables::Variables;
+use super::{Outcome, output};
 
 const FILE_EXAMPLES: &str = "\
 Examples:
@@ -112,9 +112,6 @@ pub(super) fn bad(file: &Path, error: &ConfigError) -> Failure {
 }
 
 fn table(report: &Shown) -> String {
-    let width = |text: fn(&Setting) -> usize| report.settings.iter().map(text).max();
-    let key = width(|setting| setting.key.len()).unwrap_or_default();
-    let value = width(|setting| setting.value.as_ref().map_or(1, String::len)).unwrap_or_default();
     let line = |setting: &Setting| {
         let source = match (setting.source, setting.line) {
             (Source::File, Some(line)) => format!("{}:{line}", report.file),
@@ -123,12 +120,7 @@ fn table(report: &Shown) -> String {
             (Source::Unset, _) => "not set".to_owned(),
         };
         let shown = setting.value.as_deref().unwrap_or("-");
-        format!("{:key$}  {shown:value$}  {source}", setting.key)
+        format!("{}\t{shown}\t{source}", setting.key)
     };
-    report
-        .settings
-        .iter()
-        .map(line)
-        .collect::<Vec<_>>()
-        .join("\n")
+    output::table(&Vec::from_iter(report.settings.iter().map(line)))
 }

@@ -5,6 +5,7 @@ use std::fmt;
 
 use pitr_failure::{Code, Exit, Failure, advice, command};
 use pitr_format::Ts;
+use pitr_foundation::storage::quoted;
 use pitr_foundation::time;
 use pitr_juicefs::bursts::{self, Burst, Deletions, Removal, Start};
 use pitr_juicefs::diff::{Change, Detail, Difference, Differences};
@@ -42,18 +43,10 @@ const SORTED_FILES: usize = 50_000;
 pub struct Args {
     /// Start of the comparison: a date and time (`2026-11-22 09:10:28`, local unless it has an offset), `20:48`, `-10m`, Unix time, a TSO,
     /// `today` or `yesterday`.
-    #[arg(
-        long = "since",
-        value_name = "TIME",
-        allow_hyphen_values = true
-    )]
+    #[arg(long = "since", value_name = "TIME", allow_hyphen_values = true)]
     from: String,
     /// End of the comparison, in the same formats. Default: `latest`, or now with `--deleted`.
-    #[arg(
-        long = "until",
-        value_name = "TIME",
-        allow_hyphen_values = true
-    )]
+    #[arg(long = "until", value_name = "TIME", allow_hyphen_values = true)]
     to: Option<String>,
     /// Find the last point in time at which this folder of a JuiceFS volume was complete.
     #[arg(long, value_name = "PATH", value_parser = volume_path(), conflicts_with_all = ["ranges", "prefixes", "by_key", "count"])]
@@ -241,22 +234,10 @@ impl fmt::Display for Candidate {
             "{} deleted after {}: --volume {} --at {}",
             deleted,
             complete_until.local,
-            shell_word(volume),
+            quoted(volume),
             time::argument(complete_until.ts())
         )
     }
-}
-
-/// Quotes a text for a shell where that is needed.
-pub(super) fn shell_word(text: &str) -> String {
-    if !text.is_empty()
-        && text
-            .chars()
-            .all(|c| c.is_alphanumeric() || "/._-".contains(c))
-    {
-        return text.to_owned();
-    }
-    format!("'{}'", text.replace('\'', r"'\''"))
 }
 
 /// Runs the verb.
@@ -637,7 +618,7 @@ impl fmt::Display for DeletedFolder {
         for candidate in &self.other_candidates {
             writeln!(f, "  {candidate}")?;
         }
-        let [archive, volume, path] = [&self.archive, volume, path].map(|text| shell_word(text));
+        let [archive, volume, path] = [&self.archive, volume, path].map(|text| quoted(text));
         writeln!(
             f,
             "\nto browse it: `tikv-pitr view --at {tso} -s {archive}`"

@@ -307,7 +307,7 @@ pub(super) fn with_states(text: String, report: Option<&StatesReport>) -> String
         return text;
     };
     let row = |time: &str, tso: &str, size: &str, own: &str, kept_by: &str| {
-        format!("{time:29}  {tso:18}  {size:>10}  {own:>10}  {kept_by}")
+        format!("{time:29}  {tso:18}  {size:>11}  {own:>11}  {kept_by}")
     };
     let (count, bytes) = (report.states.len(), output::bytes(report.stored_bytes));
     let mut lines = vec![

@@ -8,8 +8,8 @@ use pitr_operations::log::status::{self, TaskReport};
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::Outcome;
 use super::args::{OutputArgs, PdArgs};
+use super::{Outcome, output};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -83,13 +83,11 @@ fn text(report: &Report) -> String {
     if report.tasks.is_empty() {
         return "no task is registered".to_owned();
     }
-    let widest = report.tasks.iter().map(|task| task.name.len()).max();
-    let width = widest.unwrap_or_default();
     let line = |task: &Listed| {
         format!(
-            "{:width$}  {:6}  lag {:>8.1}s  {}",
+            "{}\t{}\tlag {:.1}s\t{}",
             task.name, task.status, task.lag_seconds, task.storage
         )
     };
-    report.tasks.iter().map(line).collect::<Vec<_>>().join("\n")
+    output::table(&Vec::from_iter(report.tasks.iter().map(line)))
 }

@@ -9,6 +9,7 @@ use std::io::{self, BufWriter, ErrorKind, IsTerminal, Stdout, Write};
 use std::sync::OnceLock;
 
 use serde::Serialize;
+use tabwriter::TabWriter;
 
 use pitr_daemon::advice::KnownArguments;
 use pitr_daemon::{json, stderr};
@@ -216,15 +217,21 @@ pub fn warn_of(warnings: impl IntoIterator<Item = impl Into<Advice>>) {
     }
 }
 
+/// Aligns the columns of rows whose cells are separated by tabs.
+pub(super) fn table(rows: &[String]) -> String {
+    let mut writer = TabWriter::new(Vec::new());
+    // Writing to memory cannot fail.
+    let _ = writer.write_all(rows.join("\n").as_bytes());
+    String::from_utf8_lossy(&writer.into_inner().unwrap_or_default()).into_owned()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn sizes_are_shown_with_one_decimal_in_the_fitting_unit() {
-        assert_eq!(bytes(1023), "1023 B");
-        assert_eq!(bytes(1536), "1.5 KiB");
-        assert_eq!(bytes(3 << 30), "3.0 GiB");
-        assert_eq!(bytes(5000 << 40), "5000.0 TiB");
+    fn the_columns_of_a_table_are_as_wide_as_their_cells() {
+        let rows = ["NAME\tSIZE", "a long name\t1 B"].map(str::to_owned);
+        assert_eq!(table(&rows), "NAME         SIZE\na long name  1 B");
     }
 }

@@ -23,11 +23,7 @@ pub(super) struct PastArgs {
     pub storage: StorageArgs,
     /// Start from the snapshot at this URL. Default: the newest snapshot in the archive at or before the point in time.
     /// The `tables` commands also accept a backup of `br backup full`, or a folder with several.
-    #[arg(
-        long = "snapshot",
-        value_name = "URL",
-        hide_short_help = true
-    )]
+    #[arg(long = "snapshot", value_name = "URL", hide_short_help = true)]
     base: Option<StorageUrl>,
     /// Use no snapshot, and show only data written after the log started, even if older data existed.
     #[arg(long, conflicts_with = "base", hide_short_help = true)]

@@ -6,10 +6,10 @@ use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt as _;
 
 use clap::builder::{OsStringValueParser, TypedValueParser};
+use pitr_foundation::storage::quoted;
 use pitr_juicefs::model::mounts;
 use pitr_volume::path::{self, VolumePath};
 
-use super::diff::shell_word;
 use super::output;
 
 /// For a command that only reads. An ambiguous path gets a warning.
@@ -37,7 +37,7 @@ fn parse(text: &[u8]) -> Result<VolumePath, String> {
     if text.starts_with(b"/") {
         return Ok(from_root);
     }
-    let shown = |path: &VolumePath| shell_word(&path.to_string());
+    let shown = |path: &VolumePath| quoted(&path.to_string());
     let rule = format!(
         "paths start at the root of the volume, so `{}` means {}",
         String::from_utf8_lossy(text),

@@ -99,7 +99,7 @@ mod tests {
         let minute = Duration::from_secs(60);
         assert_eq!(
             line("ingesting", Unit::Bytes, 6 << 30, Some(15 << 30), minute),
-            "ingesting: 40% (6.0 GiB of 15.0 GiB), 102.4 MiB/s, 1m 30s left"
+            "ingesting: 40% (6.00 GiB of 15.00 GiB), 102.40 MiB/s, 1m 30s left"
         );
         assert_eq!(
             line("regions", Unit::Items, 0, Some(7), minute),

@@ -111,11 +111,7 @@ pub struct Args {
     wait_for_imports: Duration,
     /// Delete the complete or partial copy that a restore with `--volume` created. Files in the bucket are not deleted. Without `--yes`,
     /// only print the plan.
-    #[arg(
-        long = "remove-volume",
-        requires = "volume",
-        hide_short_help = true
-    )]
+    #[arg(long = "remove-volume", requires = "volume", hide_short_help = true)]
     abort: bool,
     /// Confirm `--remove-volume` and delete the copy.
     #[arg(short, long, requires = "abort", hide_short_help = true)]

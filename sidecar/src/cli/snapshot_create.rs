@@ -64,7 +64,8 @@ pub struct Args {
 pub async fn run(args: Args) -> Outcome {
     if let Some(url) = args.storage.as_ref().filter(|_| args.from_archive) {
         let archive = args.keys.attach_to(url)?;
-        let making = snapshot_from_archive::make(&archive, args.at.as_deref(), &args.room, args.output);
+        let making =
+            snapshot_from_archive::make(&archive, args.at.as_deref(), &args.room, args.output);
         return Box::pin(making).await;
     }
     let cluster = args.pd.connect().await?;

@@ -110,15 +110,13 @@ fn table(report: &Report) -> String {
             report.archive
         );
     }
-    let row = |time: &str, tso: &str, size: &str, source: &str, state: &str| {
-        format!("{time:29}  {tso:18}  {size:>10}  {source:7}  {state}")
-    };
-    let mut lines = vec![row("TIME", "TSO", "SIZE", "SOURCE", "STATE")];
-    lines.extend(report.snapshots.iter().map(|entry| {
-        row(
-            &entry.at.local,
-            &entry.at.tso.to_string(),
-            &output::bytes(entry.bytes),
+    let mut rows = vec!["TIME\tTSO\tSIZE\tSOURCE\tSTATE".to_owned()];
+    rows.extend(report.snapshots.iter().map(|entry| {
+        format!(
+            "{}\t{}\t{}\t{}\t{}",
+            entry.at.local,
+            entry.at.tso,
+            output::bytes(entry.bytes),
             if entry.from_archive {
                 "archive"
             } else {
@@ -127,5 +125,5 @@ fn table(report: &Report) -> String {
             entry.problem.as_deref().unwrap_or("ok"),
         )
     }));
-    lines.join("\n")
+    output::table(&rows)
 }

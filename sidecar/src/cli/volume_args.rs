@@ -4,6 +4,7 @@ use std::sync::OnceLock;
 
 use pitr_failure::{Code, Failure};
 use pitr_foundation::juicefs::range_of;
+use pitr_foundation::storage::quoted;
 use pitr_foundation::time;
 use pitr_juicefs::bursts::Start;
 use pitr_juicefs::diff::Differences;
@@ -13,7 +14,7 @@ use pitr_operations::past::Access;
 use pitr_timeline::{KeySelection, LogSource, Trust, doubts};
 
 use super::args::OutputArgs;
-use super::diff::{FileType, shell_word};
+use super::diff::FileType;
 use super::past_args::PastArgs;
 use super::present_args::PresentArgs;
 use super::{Outcome, output};
@@ -46,11 +47,7 @@ impl ArchivedVolume {
 #[derive(Debug, clap::Args)]
 pub(super) struct Interval {
     /// Start of the search: a date and time, `20:48`, `-10m`, `yesterday`, Unix time, a TSO. Default: the earliest restorable time.
-    #[arg(
-        long = "since",
-        value_name = "TIME",
-        allow_hyphen_values = true
-    )]
+    #[arg(long = "since", value_name = "TIME", allow_hyphen_values = true)]
     from: Option<String>,
     /// End of the search. Default: now.
     #[arg(
@@ -168,7 +165,7 @@ pub(super) fn say_notes(notes: &[String]) {
 
 /// Returns a path as an argument for a shell, with a trailing slash for a folder.
 pub(super) fn path_argument(path: &str, file_type: FileType) -> String {
-    shell_word(&format!(
+    quoted(&format!(
         "{path}{}",
         if file_type == FileType::Folder {
             "/"

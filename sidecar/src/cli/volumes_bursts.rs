@@ -5,6 +5,7 @@ use std::slice;
 
 use pitr_failure::{Code, Exit, Failure, command};
 use pitr_format::Ts;
+use pitr_foundation::storage::quoted;
 use pitr_foundation::time;
 use pitr_juicefs::bursts::{self, Burst, Choice, Removal, Start};
 use pitr_juicefs::diff::Differences;
@@ -15,7 +16,6 @@ use pitr_volume::path::VolumePath;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::diff::shell_word;
 use super::output::Lines;
 use super::volume_args::{ArchivedVolume, Interval, say_notes};
 use super::{Outcome, output};
@@ -221,8 +221,8 @@ async fn show(
     let is_inside = |path: &&VolumePath| path.names().starts_with(&burst.folder.names());
     let narrower = searched.iter().find(is_inside);
     let target = narrower.filter(|_| burst.removal != Some(Removal::Renamed));
-    let path = shell_word(&speller.text(target.unwrap_or(&burst.folder)).await?);
-    let (since, until, volume) = (burst.before(), burst.last, shell_word(volume));
+    let path = quoted(&speller.text(target.unwrap_or(&burst.folder)).await?);
+    let (since, until, volume) = (burst.before(), burst.last, quoted(volume));
     let command_for = |period: [Ts; 2]| {
         let [since, until] = period.map(time::argument);
         let command = output::advice(command![

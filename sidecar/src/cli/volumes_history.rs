@@ -3,6 +3,7 @@
 use std::fmt;
 
 use pitr_failure::{Advice, Code, Exit, Failure, advice, command};
+use pitr_foundation::storage::quoted;
 use pitr_foundation::time;
 use pitr_juicefs::contents::check::Contents;
 use pitr_juicefs::model::tree::Tree;
@@ -13,7 +14,7 @@ use pitr_volume::path::VolumePath;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::diff::{FileType, shell_word};
+use super::diff::FileType;
 use super::output::Lines;
 use super::path_args::volume_path;
 use super::volume_args::{ArchivedVolume, Interval, path_argument, say_notes};
@@ -148,7 +149,7 @@ pub async fn run(args: Args) -> Outcome {
 }
 
 fn bursts_hint(folder: &VolumePath, volume: &str) -> Advice {
-    let (folder, volume) = (shell_word(&folder.to_string()), shell_word(volume));
+    let (folder, volume) = (quoted(&folder.to_string()), quoted(volume));
     advice![
         "note: ",
         command![
@@ -168,7 +169,7 @@ impl fmt::Display for Line {
         );
         write!(
             f,
-            "{} {:>10}  {state:<10}  {path} --at {}",
+            "{} {:>11}  {state:<10}  {path} --at {}",
             self.saved.to_second(),
             output::bytes(self.bytes),
             time::argument(self.until.ts())

@@ -6,6 +6,7 @@ use std::os::unix::ffi::OsStrExt as _;
 
 use pitr_failure::{Code, Exit, Failure};
 use pitr_format::Ts;
+use pitr_foundation::storage::quoted;
 use pitr_foundation::time::{self, Point};
 use pitr_juicefs::diff::Differences;
 use pitr_juicefs::model::lookup::{LastLink, Resolved};
@@ -19,7 +20,7 @@ use pitr_volume::path::{self, VolumePath};
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::diff::{FileType, shell_word};
+use super::diff::FileType;
 use super::output::Lines;
 use super::path_args::volume_path_text;
 use super::volume_args::{ArchivedVolume, judge, path_argument, say_notes};
@@ -207,14 +208,14 @@ impl fmt::Display for Line {
             };
             write!(
                 f,
-                "{file_type:<7} {mode} {uid:>5} {gid:>5} {:>10}  {}  ",
+                "{file_type:<7} {mode} {uid:>5} {gid:>5} {:>11}  {}  ",
                 output::bytes(*bytes),
                 local.unwrap_or_else(|_| modified.to_string())
             )?;
         }
         f.write_str(&path_argument(&self.path, self.file_type))?;
         if let Some(target) = &self.target {
-            write!(f, " -> {}", shell_word(target))?;
+            write!(f, " -> {}", quoted(target))?;
         }
         Ok(())
     }

@@ -7,6 +7,7 @@ use std::path::PathBuf;
 
 use indicatif::ProgressBar;
 use pitr_failure::{Exit, advice, command};
+use pitr_foundation::storage::quoted;
 use pitr_foundation::time;
 use pitr_juicefs::bursts::require_no_gap;
 use pitr_juicefs::search::Archived;
@@ -17,7 +18,6 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::args::OutputArgs;
-use super::diff::shell_word;
 use super::output::Lines;
 use super::past_args::PastArgs;
 use super::path_args::unambiguous_path;
@@ -241,7 +241,7 @@ pub async fn run(args: Args) -> Outcome {
 fn advise(request: &Request, report: &Report) {
     let mut arguments = report.arguments.clone();
     if request.mount.is_some() {
-        arguments += &format!(" --mount {}", shell_word(&report.mount.to_string_lossy()));
+        arguments += &format!(" --mount {}", quoted(&report.mount.to_string_lossy()));
     }
     let folder = report.folder.as_deref().unwrap_or(&report.mount).display();
     let mode = match request.mode {
@@ -390,8 +390,8 @@ impl fmt::Display for Line {
 
 impl fmt::Display for File {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let path = shell_word(&self.path);
-        let from = self.from.as_deref().map(shell_word);
+        let path = quoted(&self.path);
+        let from = self.from.as_deref().map(quoted);
         match (self.state, from) {
             ("planned" | "done", Some(from)) => write!(f, "{:<10} {from} -> {path}", self.action)?,
             ("planned" | "done", None) => {

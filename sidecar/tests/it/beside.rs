@@ -298,7 +298,8 @@ fn interrupt_and_repeat(mut living: Living) {
     let foreign = br#"{"Name":"a","UUID":"formatted since"}"#;
     let setting = scan(source, "622D31FD73:622D31FD74");
     living.client.put(b"b-1\xFDsetting", foreign);
-    bring_back(source, archive, &["--remove-volume"]).fails_with(10, &["PITR1513", "formatted since"]);
+    bring_back(source, archive, &["--remove-volume"])
+        .fails_with(10, &["PITR1513", "formatted since"]);
     assert_eq!(scan(source, RANGE_OF_B)["keys"], 64);
     living.client.put(b"b-1\xFDsetting", &volume(2)[60].1);
     assert_eq!(
@@ -346,7 +347,8 @@ fn a_volume_that_was_destroyed_and_formatted_anew_needs_a_word_from_the_operator
     ran.fails_with(11, &["PITR1515", "\\\"a\\\""]);
     let url = living.archive.url();
     // A snapshot would have the files of both for ever.
-    tikv_pitr(&["snapshot", "create", "--from-archive", "-s", &url, "--json"]).fails_with(11, &["PITR1515"]);
+    tikv_pitr(&["snapshot", "create", "--from-archive", "-s", &url, "--json"])
+        .fails_with(11, &["PITR1515"]);
     let verb = [
         "restore",
         "point",

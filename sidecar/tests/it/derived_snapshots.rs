@@ -11,7 +11,16 @@ use crate::command::{Ran, tikv_pitr};
 use crate::system::{Client, Cluster, Sidecar, Storage, load};
 
 fn make(url: &str, at: Ts) -> Ran {
-    tikv_pitr(&["snapshot", "create", "--from-archive", "-s", url, "--at", &at.to_string(), "--json"])
+    tikv_pitr(&[
+        "snapshot",
+        "create",
+        "--from-archive",
+        "-s",
+        url,
+        "--at",
+        &at.to_string(),
+        "--json",
+    ])
 }
 
 /// Writes, and waits until the log has it.
@@ -142,7 +151,14 @@ fn what_is_damaged_or_was_interrupted_is_no_snapshot() {
 #[test]
 fn a_log_without_a_proof_gets_no_snapshot_that_would_hide_what_it_lacks() {
     let archive = GoldenArchive::with_head("log-basic").proven_empty();
-    let made = tikv_pitr(&["snapshot", "create", "--from-archive", "-s", &archive.url(), "--json"]);
+    let made = tikv_pitr(&[
+        "snapshot",
+        "create",
+        "--from-archive",
+        "-s",
+        &archive.url(),
+        "--json",
+    ]);
     made.fails_with(11, &["PITR1704", "is not proven"]);
     assert!(!archive.file("bases").exists());
 }

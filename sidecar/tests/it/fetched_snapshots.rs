@@ -49,7 +49,13 @@ impl Changed {
         let (archive, base) = (self.archive.url(), bucket.url());
         let (target, before) = (Cluster::start(), bucket.count("GET", ".sst"));
         let verb = [
-            "restore", "point", "--json", "-s", &archive, "--snapshot", &base,
+            "restore",
+            "point",
+            "--json",
+            "-s",
+            &archive,
+            "--snapshot",
+            &base,
         ];
         let ran = target.run(&[&verb[..], more].concat());
         let restored = ran.json();

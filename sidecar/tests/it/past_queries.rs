@@ -193,7 +193,9 @@ fn a_diff_lists_every_key_whose_value_changed() {
     let (before, after) = (scan(&url, early.get()), scan(&url, late.get()));
     let (from, to) = (early.to_string(), late.to_string());
     let diff = |more: &[&str]| {
-        let args = ["diff", "--json", "--since", &from, "--until", &to, "-s", &url];
+        let args = [
+            "diff", "--json", "--since", &from, "--until", &to, "-s", &url,
+        ];
         lines(&tikv_pitr(&[&args, more].concat()))
     };
     let mut found = diff(&[]);
@@ -229,7 +231,11 @@ fn a_diff_lists_every_key_whose_value_changed() {
 fn a_diff_that_is_repeated_notices_metas_that_were_lost_meanwhile() {
     let (_source, archive, [early, late]) = source();
     let (url, from, to) = (archive.url(), early.to_string(), late.to_string());
-    let diff = || tikv_pitr(&["diff", "--json", "--since", &from, "--until", &to, "-s", &url]);
+    let diff = || {
+        tikv_pitr(&[
+            "diff", "--json", "--since", &from, "--until", &to, "-s", &url,
+        ])
+    };
     assert!(lines(&diff()).len() > 1);
     for meta in std::fs::read_dir(archive.dir().join("v1/backupmeta")).unwrap() {
         std::fs::remove_file(meta.unwrap().path()).unwrap();

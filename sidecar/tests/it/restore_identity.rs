@@ -157,7 +157,17 @@ fn the_same_command_resumes_although_the_archive_has_grown_and_has_a_snapshot_no
     source.client.delete(b"3/0");
     source.flushed();
     let (url, time) = (source.archive.url(), at.prev().to_string());
-    tikv_pitr(&["snapshot", "create", "--from-archive", "-s", &url, "--at", &time, "--json"]).json();
+    tikv_pitr(&[
+        "snapshot",
+        "create",
+        "--from-archive",
+        "-s",
+        &url,
+        "--at",
+        &time,
+        "--json",
+    ])
+    .json();
     source.assert_restored(&target, &target.restore(&source.archive, &[]), at);
 }
 

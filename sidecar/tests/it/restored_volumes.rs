@@ -85,7 +85,15 @@ fn restore_made_snapshot(pairs: &[(Vec<u8>, Vec<u8>)]) -> (Cluster, Ran) {
     pairs.iter().for_each(|(key, value)| client.put(key, value));
     source.wait_checkpoint(client.now());
     sidecar.stop();
-    tikv_pitr(&["snapshot", "create", "--from-archive", "-s", &archive.url(), "--json"]).json();
+    tikv_pitr(&[
+        "snapshot",
+        "create",
+        "--from-archive",
+        "-s",
+        &archive.url(),
+        "--json",
+    ])
+    .json();
     let url = Bucket::of(archive.dir()).url();
     let ran = target.run(&["restore", "point", "--json", "-s", &url]);
     assert_eq!(ran.json()["verified"], true);

@@ -103,7 +103,16 @@ impl Regions {
 }
 
 fn make(url: &str, at: Ts) -> Ran {
-    tikv_pitr(&["snapshot", "create", "--from-archive", "-s", url, "--at", &at.to_string(), "--json"])
+    tikv_pitr(&[
+        "snapshot",
+        "create",
+        "--from-archive",
+        "-s",
+        url,
+        "--at",
+        &at.to_string(),
+        "--json",
+    ])
 }
 
 fn restore(target: &Cluster, archive: &Storage, at: Ts) -> Ran {
@@ -260,7 +269,15 @@ fn a_file_that_is_gone_is_reported_and_no_restore_leaves_it_out() {
     let refused = restore(&target, &regions.archive, at);
     refused.fails_with(2, &["PITR1502", name, "othing was written"]);
     let copy = Storage::new();
-    let export = ["snapshot", "export", "-s", &url, "--to", &copy.url(), "--json"];
+    let export = [
+        "snapshot",
+        "export",
+        "-s",
+        &url,
+        "--to",
+        &copy.url(),
+        "--json",
+    ];
     tikv_pitr(&export).fails_with(20, &[name]);
     assert!(!copy.dir().join("backupmeta").exists());
 

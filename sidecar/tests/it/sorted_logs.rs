@@ -125,7 +125,8 @@ fn an_encrypted_log_is_not_written_again_in_plaintext() {
     });
     fs::create_dir_all(archive.dir().join("tikv-pitr")).unwrap();
     fs::write(archive.dir().join("tikv-pitr/start.json"), probe.unwrap()).unwrap();
-    tikv_pitr(&["snapshot", "create", "--from-archive", "-s", &url, "--json"]).fails_with(11, &["encrypted"]);
+    tikv_pitr(&["snapshot", "create", "--from-archive", "-s", &url, "--json"])
+        .fails_with(11, &["encrypted"]);
     assert!(!archive.dir().join("bases").exists());
 }
 

@@ -134,7 +134,7 @@ fn a_killed_run_leaves_only_its_prefix_and_the_next_one_says_so_and_removes_it_w
     told.fails_with(0, &["warning", "--remove-leftovers"]);
     assert_eq!(files(dir.path()).len(), left.len());
     let listed = tikv_pitr(&["archive", "ls", "-s", &url, "--json"]).json();
-    assert_eq!(listed["objects"][0]["kind"], "speed-test");
+    assert_eq!(listed["objects"][0]["object_type"], "speed-test");
     let removed = tikv_pitr(&[&args[..], &["--remove-leftovers", "--json"]].concat()).json();
     assert_eq!(removed["storage"]["leftovers_removed"], true);
     assert!(removed["storage"]["leftovers"].as_u64().unwrap() >= 3);

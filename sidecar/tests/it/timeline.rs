@@ -283,7 +283,9 @@ fn a_snapshot_file_of_10_mb_is_read_with_the_least_memory() {
     archive
         .run(&["scan", "--limit", "1", "--memory", "16MiB"])
         .json();
-    let made = archive.run(&["snapshot", "create", "--from-archive", "--memory", "16MiB"]).json();
+    let made = archive
+        .run(&["snapshot", "create", "--from-archive", "--memory", "16MiB"])
+        .json();
     assert_eq!(made["scan_digest"], archive.digest(end));
 }
 
@@ -292,7 +294,9 @@ fn a_snapshot_from_the_archive_succeeds_when_nothing_has_changed() {
     let mut archive = Modelled::from_empty();
     let end = archive.put(b"a1", b"1");
     for existed in [false, true] {
-        let made = archive.run(&["snapshot", "create", "--from-archive"]).json();
+        let made = archive
+            .run(&["snapshot", "create", "--from-archive"])
+            .json();
         assert_eq!(made["existed"], existed);
         assert_eq!(made["scan_digest"], archive.digest(end));
     }

@@ -67,7 +67,13 @@ fn the_log_stays_until_a_snapshot_without_damage_can_take_its_place() {
         let end = archive.world.checkpoint;
         if is_referenced_before {
             let made = archive
-                .run(&["snapshot", "create", "--from-archive", "--at", &middle.to_string()])
+                .run(&[
+                    "snapshot",
+                    "create",
+                    "--from-archive",
+                    "--at",
+                    &middle.to_string(),
+                ])
                 .json();
             assert_eq!(made["referenced_files"], 1);
         }
@@ -77,12 +83,16 @@ fn the_log_stays_until_a_snapshot_without_damage_can_take_its_place() {
                 .run(&["verify", "data"])
                 .fails_with(20, &["0_write.sst"]);
         }
-        archive.run(&["snapshot", "create", "--from-archive"]).json();
+        archive
+            .run(&["snapshot", "create", "--from-archive"])
+            .json();
         let truncate = ["log", "truncate", "--keep-daily", "1", "--yes"];
         if is_referenced_before && !is_verified {
             archive.run(&truncate).fails_with(20, &["0_write.sst"]);
             archive.assert_restores(end);
-            archive.run(&["snapshot", "create", "--from-archive"]).json();
+            archive
+                .run(&["snapshot", "create", "--from-archive"])
+                .json();
         }
         assert_ne!(archive.run(&truncate).json()["flushes"], 0);
         archive.assert_restores(end);

@@ -268,7 +268,13 @@ fn a_range_delete_is_reported_and_a_snapshot_of_the_cluster_follows() {
         accepted.stdout
     );
     logged
-        .run(&["snapshot", "create", "--from-archive", "--at", &before_snapshot])
+        .run(&[
+            "snapshot",
+            "create",
+            "--from-archive",
+            "--at",
+            &before_snapshot,
+        ])
         .fails_with(11, &["PITR1704"]);
 }
 

@@ -315,7 +315,7 @@ class LimitedSpace(AccidentTest):
         wait_until("the client has stored its usage", 60, lambda: re.search(r"4\.0 MiB.* 1 ", self.juicefs("quota", "get", url, "--path", "/team")))
         self.settle()
         undo = f"tikv-pitr volumes undo /team --yes {self.archive}"
-        self.assertRegex(self.user.run(undo, ends=(VOLUME_FULL,)).stderr, r"quota.* 4\.0 MiB, but 2\.0 MiB is free")
+        self.assertRegex(self.user.run(undo, ends=(VOLUME_FULL,)).stderr, r"quota.* 4\.00 MiB, but 2\.00 MiB is free")
         self.assertEqual(os.listdir(team), ["later"])
         (team / "later").rename(self.root / "later")
         wait_until("the client has noticed the free space", 60, lambda: os.statvfs(team).f_bfree == os.statvfs(team).f_blocks)

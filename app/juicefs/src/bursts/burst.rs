@@ -161,7 +161,7 @@ impl Counts {
     }
 }
 
-/// For example `12 deleted (1.5 MiB), 12 added (1.6 MiB)`.
+/// For example `12 deleted (1.50 MiB), 12 added (1.60 MiB)`.
 impl fmt::Display for Counts {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let parts: Vec<_> = [

@@ -72,7 +72,10 @@ impl Serve<'_> {
             ("snapshot-schedule", schedule.as_deref()),
             ("br-backups", spec.br_backups.as_deref()),
             // The spelling that the images of all releases accept.
-            ("snapshot-from-archive-after", spec.base_make_after.as_deref()),
+            (
+                "snapshot-from-archive-after",
+                spec.base_make_after.as_deref(),
+            ),
             (
                 "verify-restore-interval",
                 spec.verification_interval.as_deref(),
@@ -276,7 +279,10 @@ mod tests {
         assert!(config.contains("\nsnapshot-schedule = \"0 3 * * * Europe/Berlin\"\n"));
         assert!(!config.contains("snapshot-interval"), "{config}");
         assert!(config.contains("\nbr-backups = \"s3://b/full\"\n"));
-        assert!(config.contains("\nsnapshot-from-archive-after = \"50%\"\n"), "{config}");
+        assert!(
+            config.contains("\nsnapshot-from-archive-after = \"50%\"\n"),
+            "{config}"
+        );
         assert!(
             config.contains("\n[log-sorting]\nenable = true\n"),
             "{config}"

@@ -70,16 +70,9 @@ pub fn plan(
 
 fn manifest(restore: &Restore, owner: &Owner, image: &str, path: &Path) -> Value {
     let spec = &restore.spec;
-    let mut args = [
-        "restore",
-        "point",
-        "-s",
-        &path.url,
-        "--at",
-        &spec.time,
-    ]
-    .map(str::to_owned)
-    .to_vec();
+    let mut args = ["restore", "point", "-s", &path.url, "--at", &spec.time]
+        .map(str::to_owned)
+        .to_vec();
     if let Some(volume) = &spec.volume {
         args.extend(["--volume".to_owned(), volume.clone()]);
         // A pod that was killed stays registered for some minutes, and the refusal of the next one would fail the Job.

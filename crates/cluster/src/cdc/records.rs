@@ -122,10 +122,6 @@ mod tests {
         }
     }
 
-    fn hex(bytes: &[u8]) -> String {
-        bytes.iter().map(|b| format!("{b:02x}")).collect()
-    }
-
     const ENCODED: &str = "766f6cfd41010000ff0000000000490000fd";
 
     #[test]
@@ -136,7 +132,7 @@ mod tests {
         batch.put(&commit(0), b"").unwrap();
         batch.delete(&commit(0)).unwrap();
         let out = batch.finish();
-        let values: Vec<_> = out.iter().map(|r| hex(r.value)).collect();
+        let values: Vec<_> = out.iter().map(|r| hex::encode(r.value)).collect();
         let values: Vec<_> = values.iter().map(String::as_str).collect();
         assert_eq!(
             values,
@@ -149,7 +145,10 @@ mod tests {
         );
         for record in &out {
             assert_eq!(record.cf, Cf::Write);
-            assert_eq!(hex(record.key), format!("{ENCODED}f9cc784ae21ddffa"));
+            assert_eq!(
+                hex::encode(record.key),
+                format!("{ENCODED}f9cc784ae21ddffa")
+            );
         }
         assert!(batch.is_empty() && batch.bytes() == 0);
     }
@@ -163,9 +162,12 @@ mod tests {
         let batch = batch.finish();
         let out: Vec<_> = batch.iter().collect();
         assert_eq!((out[0].cf, out[1].cf), (Cf::Default, Cf::Write));
-        assert_eq!(hex(out[0].key), format!("{ENCODED}f9cc784ae21ddffe"));
+        assert_eq!(
+            hex::encode(out[0].key),
+            format!("{ENCODED}f9cc784ae21ddffe")
+        );
         assert_eq!(out[0].value, [7; 256]);
-        assert_eq!(hex(out[1].value), "5081c088efd1f6e19906");
+        assert_eq!(hex::encode(out[1].value), "5081c088efd1f6e19906");
     }
 
     #[test]

@@ -11,7 +11,7 @@ use pitr_proto::{errorpb, kvrpcpb};
 use prost::Message;
 use tonic::transport::Channel;
 
-use super::error::{KvError, hex};
+use super::error::KvError;
 use super::region_call::{RegionAnswer, end_at, unary};
 use super::scan::KvClient;
 use super::visit::{RegionVisit, Visited};
@@ -84,7 +84,10 @@ impl Response {
             text,
         };
         if let Some(lock) = self.locked {
-            return Err(refused(format!("key {} is locked", hex(&lock.key))));
+            return Err(refused(format!(
+                "key {} is locked",
+                hex::encode_upper(&lock.key)
+            )));
         }
         if !self.other_error.is_empty() {
             return Err(refused(self.other_error));

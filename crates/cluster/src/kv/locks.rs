@@ -16,7 +16,7 @@ use bytes::Bytes;
 use pitr_format::{EncodedKey, Ts};
 use pitr_proto::kvrpcpb::{self, Action, LockInfo, Op};
 
-use super::error::{KvError, hex, refused};
+use super::error::{KvError, refused};
 use super::scan::KvClient;
 use crate::pd::Region;
 
@@ -280,7 +280,7 @@ impl Resolver {
                     %commit_ts,
                     met,
                     age_ms = txn.age_ms(now),
-                    primary = hex(&txn.primary),
+                    primary = hex::encode_upper(&txn.primary),
                     "resolving locks that a client left behind"
                 );
             }
@@ -321,7 +321,7 @@ impl Resolver {
                     start_ts = %txn.start_ts,
                     met,
                     age_ms = txn.age_ms(now),
-                    primary = hex(&txn.primary),
+                    primary = hex::encode_upper(&txn.primary),
                     "rolled back pessimistic locks"
                 );
             }

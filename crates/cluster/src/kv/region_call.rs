@@ -17,7 +17,7 @@ use tonic::transport::Channel;
 use tonic::{Code, Request, Response, Status};
 use tonic_prost::ProstCodec;
 
-use super::error::{KvError, hex, region_error_text};
+use super::error::{KvError, region_error_text};
 use super::scan::KvClient;
 use crate::backoff::Backoff;
 use crate::net::describe;
@@ -132,7 +132,7 @@ impl KvClient {
         }
         Err(KvError::Exhausted {
             call,
-            key: hex(key),
+            key: hex::encode_upper(key),
             attempts: backoff.attempts(),
             last,
         })

@@ -11,7 +11,7 @@ use pitr_format::{EncodedRange, Ts};
 use pitr_proto::kvrpcpb::{self, LockInfo};
 use tokio::time::{Instant, sleep};
 
-use super::error::{KvError, hex, refused};
+use super::error::{KvError, refused};
 use super::locks::{Resolver, TxnLocks, Verdict};
 use super::region_call::{end_at, start_behind, unary};
 use super::region_cursor::RegionCursor;
@@ -288,7 +288,7 @@ impl Scan {
 
     fn locked(&self, lock: &LockInfo) -> KvError {
         KvError::Locked {
-            key: hex(&lock.key),
+            key: hex::encode_upper(&lock.key),
             start_ts: Ts::new(lock.lock_version),
             seconds: self.lock_wait.as_secs(),
         }

@@ -15,7 +15,7 @@ use pitr_format::EncodedRange;
 use pitr_format::key::first_user_key;
 use tokio::time::{Instant, sleep};
 
-use super::error::{KvError, hex};
+use super::error::KvError;
 use super::visit_pass::{Deadline, Limits, Pass};
 use crate::pd::{PdClient, Region, RegionListing, disjoint};
 
@@ -152,7 +152,7 @@ impl RegionVisit {
             .after_pass(pass.has_progressed, Instant::now())
             .map_err(|attempts| KvError::Exhausted {
                 call,
-                key: first.map_or_else(String::new, |key| hex(&first_user_key(key))),
+                key: first.map_or_else(String::new, |key| hex::encode_upper(first_user_key(key))),
                 attempts,
                 last: pass.last_failure.clone(),
             })

@@ -72,7 +72,9 @@ impl PdClient {
                 async move { stub.get_region(request).await }
             })
             .await?;
-        known(answer, || format!("encoded key {}", hex_of(&key)))
+        known(answer, || {
+            format!("encoded key {}", hex::encode_upper(&key))
+        })
     }
 
     /// A region by its id.
@@ -168,10 +170,6 @@ impl PdClient {
             .await?;
         Ok(answer.stores)
     }
-}
-
-fn hex_of(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02X}")).collect()
 }
 
 /// The leader answers an unknown region with an empty message and no error.

@@ -178,14 +178,13 @@ pub enum Holder {
 
 impl fmt::Display for Holder {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let hex = |key: &[u8]| key.iter().map(|b| format!("{b:02X}")).collect::<String>();
         match self {
             Holder::Lock(lock) => write!(
                 f,
                 "transaction {} holds a lock on key {} (primary {}), began {} s ago and its client is alive",
                 lock.start_ts,
-                hex(&lock.key),
-                hex(&lock.primary),
+                hex::encode_upper(&lock.key),
+                hex::encode_upper(&lock.primary),
                 lock.age.as_secs()
             ),
             Holder::Phantom => f.write_str(

@@ -1,8 +1,7 @@
 //! `archive ls`: the objects of an archive, from one listing. Nothing is read; times come from
 //! names, so a span may be wider than the records are.
 
-use pitr_archive::inspect::{self, Kind, Name};
-use pitr_archive::layout;
+use pitr_archive::inspect::{self, Name};
 use pitr_failure::Exit;
 use pitr_foundation::time;
 use pitr_storage::ObjectInfo;
@@ -46,9 +45,7 @@ pub struct Report {
 struct Object {
     /// Its name.
     path: String,
-    /// Type of object.
-    kind: Kind,
-    /// Its name in the table of stored objects, which is more precise than `kind`; null if it belongs to no archive.
+    /// Its name in the table of stored objects; null if it belongs to no archive.
     object_type: Option<&'static str>,
     /// Its size.
     bytes: u64,
@@ -58,14 +55,15 @@ struct Object {
     earliest: Option<time::Shown>,
     /// Upper bound of its record times; null if the name has none. For a log file, this is the end of an hour.
     latest: Option<time::Shown>,
+    #[serde(skip)]
+    is_log: bool,
 }
 
 impl Object {
     /// When its newest record was written, if the name tells. That of a log file names the hour only, whose end may
     /// still come.
     fn newest_record(&self) -> Option<&time::Shown> {
-        let is_log = matches!(self.kind, Kind::Log | Kind::SchemaLog);
-        self.latest.as_ref().filter(|_| !is_log)
+        self.latest.as_ref().filter(|_| !self.is_log)
     }
 }
 
@@ -93,36 +91,29 @@ pub async fn run(args: Args) -> Outcome {
 impl From<(ObjectInfo, Name)> for Object {
     fn from((found, name): (ObjectInfo, Name)) -> Self {
         Object {
-            object_type: layout::find(&found.path).map(|object| object.name),
+            object_type: name.object_type,
             path: found.path,
-            kind: name.kind,
             bytes: found.size,
             store: name.store,
             earliest: name.earliest.map(time::show),
             latest: name.latest.map(time::show),
+            is_log: name.is_log(),
         }
     }
 }
 
 fn text(report: &Report) -> String {
-    let head = format!(
-        "{:<18} {:>10}  {:<29}  {:<29}  NAME",
-        "KIND", "SIZE", "EARLIEST", "LATEST"
-    );
-    let mut lines = vec![head];
     let local = |at: Option<&time::Shown>| at.map_or("-".to_owned(), |t| t.local.clone());
-    lines.extend(report.objects.iter().map(|object| {
+    let mut rows = vec!["TYPE\tSIZE\tEARLIEST\tLATEST\tNAME".to_owned()];
+    rows.extend(report.objects.iter().map(|object| {
         format!(
-            "{:<18} {:>10}  {:<29}  {:<29}  {}",
-            object
-                .object_type
-                .filter(|_| object.kind == Kind::Other)
-                .unwrap_or(object.kind.as_str()),
+            "{}\t{}\t{}\t{}\t{}",
+            object.object_type.unwrap_or("other"),
             output::bytes(object.bytes),
             local(object.earliest.as_ref()),
             local(object.newest_record()),
             object.path
         )
     }));
-    lines.join("\n")
+    output::table(&rows)
 }

@@ -14,18 +14,10 @@ use super::super::args::point_in;
 pub(super) struct WindowArgs {
     /// Omit data before this point in time: a date and time (`2026-11-22 09:10:28`, local unless it has an offset), `20:48`, `-10m`, Unix
     /// time, a TSO or `latest` (the newest checkpoint).
-    #[arg(
-        long = "since",
-        value_name = "TIME",
-        allow_hyphen_values = true
-    )]
+    #[arg(long = "since", value_name = "TIME", allow_hyphen_values = true)]
     from: Option<String>,
     /// Omit data after this point in time, in the same formats.
-    #[arg(
-        long = "until",
-        value_name = "TIME",
-        allow_hyphen_values = true
-    )]
+    #[arg(long = "until", value_name = "TIME", allow_hyphen_values = true)]
     to: Option<String>,
 }
 

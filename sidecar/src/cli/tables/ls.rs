@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use pitr_foundation::storage::quoted;
 use pitr_foundation::time;
 use pitr_tables::Name;
 use pitr_tables::catalog::{Change, DdlJob, Generation, Kind};
@@ -12,7 +13,6 @@ use super::args::{
     Interval, Judged, STATEMENTS_PER_READ, catalog_at, catalog_in, finish, one_line,
 };
 use crate::cli::args::OutputArgs;
-use crate::cli::diff::shell_word;
 use crate::cli::output::Lines;
 use crate::cli::past_args::PastArgs;
 use crate::cli::{Outcome, output};
@@ -149,7 +149,7 @@ impl fmt::Display for Line {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let arguments = format!(
             "{} --at {}",
-            shell_word(&self.name),
+            quoted(&self.name),
             time::argument(self.at.ts())
         );
         write!(f, "{:<48}  {}", one_line(&arguments), self.kind)?;

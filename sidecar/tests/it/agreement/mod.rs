@@ -282,7 +282,16 @@ fn a_snapshot_with_a_later_range_delete_is_not_exact_as_a_base_or_as_an_export()
     delete_during_snapshot(&mut scene);
     let (url, at) = (scene.archive.url(), scene.before.at.to_string());
     let base = format!("{url}/bases/{at}");
-    let restore = ["restore", "point", "-s", &url, "--at", &at, "--snapshot", &base];
+    let restore = [
+        "restore",
+        "point",
+        "-s",
+        &url,
+        "--at",
+        &at,
+        "--snapshot",
+        &base,
+    ];
     Cluster::start()
         .run(&restore)
         .fails_with(23, &["a range of keys was deleted"]);
