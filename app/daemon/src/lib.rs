@@ -3,7 +3,6 @@
 pub mod admin;
 pub mod advice;
 pub mod config;
-mod earlier_identity;
 pub mod front;
 pub mod json;
 pub mod serve;

@@ -21,7 +21,6 @@ use pitr_storage::{Location, SharedStorage, StorageError};
 use pitr_timeline::{Timeline, base, lineage, snapshot_folders};
 
 use crate::config::{Config, StorageConfig};
-use crate::earlier_identity::EarlierIdentity;
 
 /// Begins the variables with the credentials of the second copy, as in `TIKV_PITR_COPY_AWS_ACCESS_KEY_ID`.
 const COPY_PREFIX: &str = "TIKV_PITR_COPY_";
@@ -153,19 +152,7 @@ fn open_for_serve(
     let mut clouds = pooled_environment(config, connections);
     // A task without a region was written for that of the environment, or for the usual one.
     clouds.profile_region = None;
-    let storage = pitr_foundation::storage::open_task(info, &clouds);
-    let Some(before) = clouds.before_default_profile(info.storage.as_ref()) else {
-        return storage;
-    };
-    let earlier = pitr_foundation::storage::open_task(info, &before)?;
-    match storage {
-        Ok(storage) => Ok(EarlierIdentity::over(storage, earlier)),
-        // The profile has no keys, for example.
-        Err(error) => {
-            tracing::warn!("the identity of this machine is used for storages: {error}");
-            Ok(earlier)
-        }
-    }
+    pitr_foundation::storage::open_task(info, &clouds)
 }
 
 /// Returns whether the archive of a task is in a versioned bucket of an S3-compatible server. Amazon does not limit versions.
@@ -191,9 +178,6 @@ pub(crate) async fn may_limit_versions(
 /// [`environment`] with the settings of `serve`.
 pub fn environment_of(config: &StorageConfig) -> CloudAccess {
     let mut clouds = environment_with(config.url.as_ref());
-    for reason in clouds.take_machine_for_incomplete() {
-        tracing::warn!("the identity of this machine is used for storages: {reason}");
-    }
     clouds.network.ca_path.clone_from(&config.ca_path);
     clouds
 }

@@ -26,8 +26,6 @@ pub struct CloudAccess {
     pub google: GoogleIdentity,
     /// The region that the profile of AWS's tools names, for buckets of which nothing else says where they are.
     pub profile_region: Option<String>,
-    /// Who this process was for AWS before the profile `default` was read, if that decides now.
-    pub(super) before_default_profile: Option<AwsIdentity>,
     /// The storage whose URL this process was given.
     pub(super) given_place: Option<Location>,
     /// `AWS_ENDPOINT_URL_STS`: where roles are assumed, instead of at the host of the region.
@@ -68,8 +66,6 @@ pub enum AwsIdentity {
     },
     /// None that could be used, and why. It is told when a storage needs one.
     Unusable(String),
-    /// As before; an earlier version would have passed over it and taken the machine's.
-    Incomplete(String),
 }
 
 /// Who this process is for Azure.
@@ -96,8 +92,6 @@ pub enum AzureIdentity {
     },
     /// None that could be used, and why. It is told when a storage needs one.
     Unusable(String),
-    /// As before; an earlier version would have passed over it and taken the machine's.
-    Incomplete(String),
 }
 
 impl Default for AzureIdentity {
@@ -141,37 +135,6 @@ impl From<CloudOptions> for CloudAccess {
 }
 
 impl CloudAccess {
-    /// For logs that run already: before sets of variables were checked, incomplete ones were passed over, and an
-    /// upgrade must not end a log that lives by the machine's identity. Gives the reasons to warn of.
-    pub fn take_machine_for_incomplete(&mut self) -> Vec<String> {
-        let mut reasons = Vec::new();
-        if let AwsIdentity::Incomplete(why) = &mut self.aws {
-            reasons.push(std::mem::take(why));
-            // Older versions asked a container's agent first, and did not see a profile that is of no use.
-            self.aws = self.before_default_profile.take().unwrap_or_default();
-        }
-        if let AzureIdentity::Incomplete(why) = &mut self.azure {
-            reasons.push(std::mem::take(why));
-            self.azure = AzureIdentity::default();
-        }
-        reasons
-    }
-
-    /// For logs that run already, as [`CloudAccess::take_machine_for_incomplete`]: how a place was reached before the profile
-    /// `default` was read. `None` if it was reached as it is now.
-    pub fn before_default_profile(&self, place: Option<&StorageBackend>) -> Option<Self> {
-        let has_keys = match &place?.backend {
-            Some(Backend::S3(s3)) => !s3.access_key.is_empty(),
-            _ => true,
-        };
-        let aws = self.before_default_profile.clone()?;
-        (!has_keys).then(|| Self {
-            aws,
-            before_default_profile: None,
-            ..self.clone()
-        })
-    }
-
     /// Gives a place without credentials the keys that this process has, for others to whom the place is sent: what BR
     /// does unless it is told `--send-credentials-to-tikv=false`. Those of a profile stay here, and so do keys that a service
     /// lends for a while.

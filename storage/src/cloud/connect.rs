@@ -378,7 +378,7 @@ fn identity_keys(identity: &AwsIdentity) -> object_store::Result<Option<AwsCrede
             let keys = profile::read(file, name);
             keys.map(Some).map_err(unusable)
         }
-        AwsIdentity::Unusable(why) | AwsIdentity::Incomplete(why) => Err(unusable(&**why)),
+        AwsIdentity::Unusable(why) => Err(unusable(&**why)),
         _ => Ok(None),
     }
 }
@@ -569,7 +569,7 @@ fn with_azure_identity(
     identity: &AzureIdentity,
 ) -> object_store::Result<MicrosoftAzureBuilder> {
     Ok(match identity {
-        AzureIdentity::Unusable(why) | AzureIdentity::Incomplete(why) => {
+        AzureIdentity::Unusable(why) => {
             return Err(unusable(&**why));
         }
         AzureIdentity::Machine {

@@ -20,7 +20,7 @@ impl CloudAccess {
             (!value.is_empty()).then_some(value)
         };
         let secret = |name| text(name).map(Secret::new);
-        let azure = match azure(text).unwrap_or_else(AzureIdentity::Incomplete) {
+        let azure = match azure(text).unwrap_or_else(AzureIdentity::Unusable) {
             machine @ AzureIdentity::Machine { .. } => {
                 let checked = check_as_read(variable, &[IDENTITY_HEADER], is_plain);
                 checked.map_or_else(AzureIdentity::Unusable, |()| machine)
@@ -34,12 +34,6 @@ impl CloudAccess {
             }
             other => other,
         };
-        let before_default_profile = before_default_profile(text);
-        let had_none = machine_is_forbidden(text) && before_default_profile.is_none();
-        let aws = aws(text).unwrap_or_else(|why| match had_none {
-            true => AwsIdentity::Unusable(why),
-            false => AwsIdentity::Incomplete(why),
-        });
         Self {
             options: CloudOptions {
                 s3_access_key: secret("AWS_ACCESS_KEY_ID"),
@@ -52,9 +46,8 @@ impl CloudAccess {
                 azure_sas: secret("AZURE_STORAGE_SAS_TOKEN"),
                 ..CloudOptions::default()
             },
-            aws,
+            aws: aws(text).unwrap_or_else(AwsIdentity::Unusable),
             given_place: None,
-            before_default_profile,
             azure,
             google,
             profile_region: profiles(text).region_of(&profile_name(text)),
@@ -161,23 +154,6 @@ fn aws(text: Read<'_>) -> Result<AwsIdentity, String> {
         );
     }
     Ok(AwsIdentity::Machine)
-}
-
-/// The identity that older versions took where a profile decides now that they did not read: `default`, and the one that
-/// `AWS_DEFAULT_PROFILE` names.
-fn before_default_profile(text: Read<'_>) -> Option<AwsIdentity> {
-    const READ_SINCE: [&str; 4] = [
-        "AWS_DEFAULT_PROFILE",
-        "AWS_SHARED_CREDENTIALS_FILE",
-        "AWS_CONFIG_FILE",
-        "HOME",
-    ];
-    let may_decide = matches!(aws(text), Ok(AwsIdentity::Profile { .. }) | Err(_));
-    if !may_decide || text("AWS_PROFILE").is_some() {
-        return None;
-    }
-    let older = |name: &str| text(name).filter(|_| !READ_SINCE.contains(&name));
-    aws(&older).ok()
 }
 
 /// They name a profile; the first one counts.

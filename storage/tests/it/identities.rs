@@ -81,23 +81,6 @@ async fn a_pod_with_a_web_identity_takes_its_role_and_not_that_of_the_machine() 
     );
 }
 
-/// A log that lived by the machine's identity goes on after an upgrade; where that is forbidden, it stays so.
-#[test]
-fn incomplete_variables_end_no_log_that_runs() {
-    let half = [("AWS_ROLE_ARN", ARN), ("AZURE_TENANT_ID", "t")];
-    let mut running = access(&half);
-    let reasons = running.take_machine_for_incomplete();
-    assert!(reasons[0].contains("AWS_WEB_IDENTITY_TOKEN_FILE is missing"));
-    assert!(reasons[1].contains("AZURE_CLIENT_ID is missing"));
-    assert!(matches!(running.aws, AwsIdentity::Machine));
-    assert!(matches!(running.azure, AzureIdentity::Machine { .. }));
-    assert!(running.take_machine_for_incomplete().is_empty());
-
-    let mut forbidden = access(&[half[0], ("AWS_EC2_METADATA_DISABLED", "true")]);
-    assert!(forbidden.take_machine_for_incomplete().is_empty());
-    assert!(matches!(forbidden.aws, AwsIdentity::Unusable(_)));
-}
-
 #[tokio::test]
 async fn a_container_asks_its_agent_with_the_token_that_is_in_the_file_now() {
     let server = CloudServer::start(Dialect::S3).await;
@@ -271,7 +254,6 @@ fn credentials_of_google_that_cannot_be_used_are_refused_by_name() {
     }
 }
 
-/// Each of these was passed over once, and the machine's identity used.
 #[test]
 fn a_set_of_variables_that_is_incomplete_is_an_error_that_names_what_is_missing() {
     for (set, missing) in [
@@ -361,36 +343,4 @@ fn the_machine_is_asked_only_by_processes_without_an_identity() {
     }
     let why = refusal("s3://bucket", &[("AWS_EC2_METADATA_DISABLED", "true")]);
     assert!(why.contains("there are no credentials"), "{why}");
-}
-
-/// Nothing is asked here.
-#[test]
-fn a_running_log_can_use_its_earlier_identity_where_a_profile_decides_now() {
-    let dir = tempfile::tempdir().unwrap();
-    let path = dir.path().join("credentials");
-    std::fs::write(
-        &path,
-        "[default]\naws_access_key_id = a\naws_secret_access_key = b\n",
-    )
-    .unwrap();
-    let file = ("AWS_SHARED_CREDENTIALS_FILE", path.to_str().unwrap());
-    let agent = ("AWS_CONTAINER_CREDENTIALS_FULL_URI", "http://localhost:1/");
-    let place = pitr_storage::backend_of_url("s3://bucket").unwrap();
-    let before = |variables: &[(&str, &str)]| {
-        let before = access(variables).before_default_profile(Some(&place));
-        before.map(|access| access.aws)
-    };
-    for machine in [vec![file], vec![file, ("AWS_DEFAULT_PROFILE", "default")]] {
-        assert!(matches!(before(&machine), Some(AwsIdentity::Machine)));
-    }
-    let container = before(&[file, agent]);
-    assert!(matches!(container, Some(AwsIdentity::Container { .. })));
-    for same in [vec![agent], vec![file, ("AWS_PROFILE", "default")]] {
-        assert!(before(&same).is_none());
-    }
-
-    std::fs::write(&path, "[default]\nrole_arn = x\n").unwrap();
-    let mut running = access(&[file, agent]);
-    assert!(running.take_machine_for_incomplete()[0].contains("role_arn"));
-    assert!(matches!(running.aws, AwsIdentity::Container { .. }));
 }
