@@ -11,6 +11,7 @@ use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 use async_trait::async_trait;
 use http::header::{AUTHORIZATION, CONTENT_TYPE, RANGE};
 use http::{HeaderMap, HeaderValue, Method, StatusCode, Uri};
+use hyper_util::client::proxy::matcher::Matcher;
 use object_store::aws::{AwsAuthorizer, AwsCredentialProvider};
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpRequestBody,
@@ -125,6 +126,8 @@ struct Clients {
     direct: HttpClient,
     http: Option<HttpClient>,
     https: Option<HttpClient>,
+    /// Selects the requests for `http` and `https`.
+    proxied: Option<Matcher>,
     /// The authorities that they trust beside those of the system, as read.
     authorities: Vec<u8>,
 }
@@ -141,6 +144,7 @@ impl Clients {
                 direct: connect(&options)?,
                 http: None,
                 https: None,
+                proxied: None,
                 authorities,
             });
         };
@@ -155,6 +159,7 @@ impl Clients {
             direct: connect(&direct)?,
             http: through(proxies.http())?,
             https: through(proxies.https())?,
+            proxied: Some(proxies.matcher()),
             authorities,
         })
     }
@@ -303,14 +308,11 @@ impl Service {
         uri: &Uri,
     ) -> Option<(&'a Proxy, &'a HttpClient)> {
         let proxies = self.connector.network.proxies.as_ref()?;
-        let encrypted = uri.scheme_str() == Some("https");
-        let usual = if encrypted { 443 } else { 80 };
-        if proxies.spare(uri.host()?, uri.port_u16().or(Some(usual))) {
-            return None;
-        }
-        match encrypted {
-            true => proxies.https().zip(clients.https.as_ref()),
-            false => proxies.http().zip(clients.http.as_ref()),
+        clients.proxied.as_ref()?.intercept(uri)?;
+        if uri.scheme_str() == Some("https") {
+            proxies.https().zip(clients.https.as_ref())
+        } else {
+            proxies.http().zip(clients.http.as_ref())
         }
     }
 

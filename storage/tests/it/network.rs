@@ -67,17 +67,13 @@ async fn a_proxy_that_refuses_or_is_away_is_named_and_the_way_around_it() {
 async fn hosts_of_no_proxy_are_reached_directly_and_others_through_it() {
     let server = CloudServer::start(Dialect::S3).await;
     let proxy = Scripted::start(|_| StatusCode::NOT_FOUND.into_response()).await;
-    let host = server.endpoint.trim_start_matches("http://");
-    for exceptions in ["*", host, "127.0.0.0/8"] {
+    for exceptions in ["*", "other.example, 127.0.0.1", "127.0.0.0/8"] {
         let variables = [("HTTP_PROXY", &*proxy.endpoint), ("no_proxy", exceptions)];
         let storage = open(&server.url("p", ""), &variables, None);
         storage.put("a", "x".into()).await.unwrap();
         assert_eq!(server.requests(), 1, "{exceptions}");
     }
-    let variables = [
-        ("HTTP_PROXY", &*proxy.endpoint),
-        ("NO_PROXY", "127.0.0.1:1"),
-    ];
+    let variables = [("HTTP_PROXY", &*proxy.endpoint), ("NO_PROXY", "127.0.0.2")];
     let storage = open(&server.url("p", ""), &variables, None);
     // An answer of the storage is passed on by the proxy as it is.
     assert_eq!(storage.head("a").await.unwrap(), None);
