@@ -5,23 +5,33 @@
 
 use std::time::Duration;
 
+use backon::{BackoffBuilder, ExponentialBuilder};
+
+/// Every delay has reached its cap by then.
+const MAX_DOUBLINGS: u32 = 20;
+
 /// Delays of one retry loop or of one failing range.
 #[derive(Clone, Debug)]
 pub struct Backoff {
-    base: Duration,
-    max: Duration,
+    /// Not the iterator, which cannot be cloned when a range splits.
+    delays: ExponentialBuilder,
+    seed: u64,
     attempts: u32,
-    state: u64,
 }
 
 impl Backoff {
-    /// Delays from `base`, doubled up to `max`. `seed` spreads the jitter of many ranges.
+    /// Delays from `base`, doubled up to `max`. `seed` spreads the jitter of many ranges; the same seed gives the same delays.
     pub fn new(base: Duration, max: Duration, seed: u64) -> Self {
+        // The jitter adds up to the whole delay.
+        let delays = ExponentialBuilder::new()
+            .with_min_delay(base / 2)
+            .with_max_delay(max / 2)
+            .with_jitter()
+            .without_max_times();
         Backoff {
-            base,
-            max,
+            delays,
+            seed,
             attempts: 0,
-            state: seed ^ 0x9E37_79B9_7F4A_7C15,
         }
     }
 
@@ -42,22 +52,11 @@ impl Backoff {
 
     /// The next delay: between half of the doubled base and all of it.
     pub fn next_delay(&mut self) -> Duration {
-        let full = self
-            .base
-            .saturating_mul(1u32 << self.attempts.min(20))
-            .min(self.max);
+        let seed = self.seed.wrapping_add(self.attempts.into());
+        let doublings = self.attempts.min(MAX_DOUBLINGS) as usize;
         self.attempts = self.attempts.saturating_add(1);
-        let half = full / 2;
-        half + half.mul_f64(self.next_unit())
-    }
-
-    /// splitmix64: enough to keep many ranges from waking up together.
-    fn next_unit(&mut self) -> f64 {
-        self.state = self.state.wrapping_add(0x9E37_79B9_7F4A_7C15);
-        let mut z = self.state;
-        z = (z ^ (z >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
-        ((z ^ (z >> 31)) >> 11) as f64 / (1u64 << 53) as f64
+        let mut delays = self.delays.with_jitter_seed(seed).build();
+        delays.nth(doublings).unwrap_or_default()
     }
 }
 
@@ -81,8 +80,9 @@ mod tests {
     }
 
     #[test]
-    fn two_ranges_do_not_wait_for_the_same_time() {
-        let (mut a, mut b) = (Backoff::for_regions(1), Backoff::for_regions(2));
-        assert_ne!(a.next_delay(), b.next_delay());
+    fn the_seed_alone_decides_the_jitter() {
+        let first_delay = |seed| Backoff::for_regions(seed).next_delay();
+        assert_eq!(first_delay(1), first_delay(1));
+        assert_ne!(first_delay(1), first_delay(2));
     }
 }
