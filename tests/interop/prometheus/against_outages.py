@@ -33,7 +33,7 @@ class Outages(Scraped):
 
     def headline(self) -> str:
         try:
-            return re.findall(r"class=headline>([^<]*)", http(f"http://{self.admin}/"))[0]
+            return re.findall(r'class="headline">([^<]*)', http(f"http://{self.admin}/"))[0]
         except OSError:
             return "no answer"
 

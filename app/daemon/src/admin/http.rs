@@ -337,7 +337,7 @@ mod tests {
         assert!(text.contains("tikv_log_backup_enabled 1"), "{text}");
         assert!(fetch(server.addr(), "/").await.contains("<h2>Task t "));
         assert!(text.contains("tikv_pitr_tasks 1"), "{text}");
-        assert!(!fetch(server.addr(), "/").await.contains("href=/"));
+        assert!(!fetch(server.addr(), "/").await.contains("href=\"/"));
         assert!(
             fetch(server.addr(), "/healthz")
                 .await

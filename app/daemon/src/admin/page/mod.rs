@@ -3,7 +3,6 @@
 
 mod charts;
 mod facts;
-mod html;
 mod restore;
 mod stores;
 mod verdict;
@@ -11,23 +10,23 @@ mod verdict;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use maud::{DOCTYPE, Html, html};
 use pitr_operations::status::sidecar_status::{SidecarStatus, TaskStatus};
 
-use self::html::Html;
 use self::verdict::Verdict;
 use super::history::History;
 use crate::advice::KnownArguments;
 
-const HEAD: &str = concat!(
-    "<!doctype html><html lang=en><meta charset=utf-8><meta name=viewport content=\"width=device-width\">\
-     <link rel=icon href=\"data:,\"><title>tikv-pitr</title><style>",
-    include_str!("style.css"),
-    "</style>"
-);
 /// Relative, because a proxy may serve the page below a path.
-const LINKS: &str = "<footer><p><a href=status.json>status.json</a> <a href=metrics>metrics</a> \
-    <a href=\"healthz?verbose\">healthz</a> <a href=readyz>readyz</a> <a href=config>config</a> \
-    <a href=loglevel>loglevel</a> <a href=log>log</a></p></footer></html>\n";
+const LINKS: [(&str, &str); 7] = [
+    ("status.json", "status.json"),
+    ("metrics", "metrics"),
+    ("healthz", "healthz?verbose"),
+    ("readyz", "readyz"),
+    ("config", "config"),
+    ("loglevel", "loglevel"),
+    ("log", "log"),
+];
 
 /// What is shown.
 pub(super) struct Overview<'a> {
@@ -48,75 +47,75 @@ pub(super) struct Overview<'a> {
 /// Renders the page.
 pub(super) fn render(overview: &Overview<'_>) -> String {
     let status = overview.status;
-    let mut out = Html::default();
-    out.markup(HEAD);
-    // A reload would interrupt typing.
-    out.markup(match overview.picked {
-        None => "<meta http-equiv=refresh content=10>",
-        Some(_) => "<p class=refusal>Automatic refresh is paused. <a href=\"?\">Resume</a></p>",
-    });
-    out.markup("<h1>tikv-pitr</h1><small>cluster ");
     let cluster = status
         .cluster_id
         .map_or("unknown".to_owned(), |id| id.to_string());
-    out.text(&cluster)
-        .markup(", version ")
-        .text(&status.version);
-    out.markup("</small>");
-    for verdict in Verdict::of_process(status) {
-        verdict.draw(&mut out, overview.arguments);
-    }
     let mut tasks: Vec<_> = status
         .tasks
         .values()
         .map(|task| (task, Verdict::of_task(overview, task)))
         .collect();
     tasks.sort_by_key(|(_, verdict)| std::cmp::Reverse(verdict.urgency));
-    for (task, verdict) in tasks {
-        draw_task(&mut out, overview, task, &verdict);
-    }
-    draw_certificate(&mut out, status);
-    if !status.stores.is_empty() {
-        let tasks: Vec<_> = status.tasks.values().collect();
-        let is_pd_away = !status.waiting_for.is_empty();
-        stores::cards(
-            &mut out,
-            &status.stores,
-            &tasks,
-            overview.sidecars,
-            is_pd_away,
-        );
-    }
-    out.markup(LINKS);
-    out.finish()
-}
+    // A reload would interrupt typing.
+    let is_refreshed = overview.picked.is_none();
 
-fn draw_task(out: &mut Html, overview: &Overview<'_>, task: &TaskStatus, verdict: &Verdict) {
-    out.markup("<h2>Task ").text(&task.name);
-    out.markup(" <small>")
-        .text(&task.storage)
-        .markup("</small></h2>");
-    verdict.draw(out, overview.arguments);
-    for doubt in task.archive.window().doubt_lines() {
-        out.markup("<p>").text(&doubt).markup("</p>");
-    }
-    charts::time_line(out, task, overview.now_ms);
-    restore::draw(out, overview, task);
-    facts::draw(out, task);
-    charts::lag(out, &overview.history.of(&task.name));
-}
-
-fn draw_certificate(out: &mut Html, status: &SidecarStatus) {
-    let Some(certificate) = &status.certificate else {
-        return;
+    let page = html! {
+        (DOCTYPE)
+        html lang="en" {
+            meta charset="utf-8";
+            meta name="viewport" content="width=device-width";
+            link rel="icon" href="data:,";
+            title { "tikv-pitr" }
+            style { (Html::from_already_escaped_const(include_str!("style.css"))) }
+            @if is_refreshed {
+                meta http-equiv="refresh" content="10";
+            } @else {
+                p.refusal { "Automatic refresh is paused. " a href="?" { "Resume" } }
+            }
+            h1 { "tikv-pitr" }
+            small { "cluster " (cluster) ", version " (status.version) }
+            @for verdict in Verdict::of_process(status) { (verdict.draw(overview.arguments)) }
+            @for (task, verdict) in &tasks { (draw_task(overview, task, verdict)) }
+            (draw_certificate(status))
+            @if !status.stores.is_empty() { (stores::cards(status, overview.sidecars)) }
+            footer { p { @for (name, target) in LINKS { a href=(target) { (name) } " " } } }
+        }
     };
-    out.markup("<p><small>The certificate expires ")
-        .text(&certificate.ends_at);
-    if !certificate.problem.is_empty() {
-        out.markup("; the changed certificate files cannot be used: ")
-            .text(&certificate.problem);
+    page.into_string()
+}
+
+fn draw_task(overview: &Overview<'_>, task: &TaskStatus, verdict: &Verdict) -> Html {
+    html! {
+        h2 { "Task " (task.name) " " small { (task.storage) } }
+        (verdict.draw(overview.arguments))
+        @for doubt in task.archive.window().doubt_lines() { p { (doubt) } }
+        (charts::time_line(task, overview.now_ms))
+        (restore::draw(overview, task))
+        (facts::draw(task))
+        (charts::lag(&overview.history.of(&task.name)))
     }
-    out.markup("</small></p>");
+}
+
+fn draw_certificate(status: &SidecarStatus) -> Html {
+    html! {
+        @if let Some(certificate) = &status.certificate {
+            p { small {
+                "The certificate expires " (certificate.ends_at)
+                @if !certificate.problem.is_empty() {
+                    "; the changed certificate files cannot be used: " (certificate.problem)
+                }
+            } }
+        }
+    }
+}
+
+/// Renders text in which backticks enclose code.
+fn prose(text: &str) -> Html {
+    html! {
+        @for (number, span) in text.split('`').enumerate() {
+            @if number % 2 == 1 { code { (span) } } @else { (span) }
+        }
+    }
 }
 
 /// A span of time in two units at most: `3h 20m`.

@@ -1,5 +1,6 @@
 //! The restore command for the time that the user has picked.
 
+use maud::{Html, html};
 use pitr_archive::verdict::Grade;
 use pitr_format::Ts;
 use pitr_foundation::storage::quoted;
@@ -8,9 +9,8 @@ use pitr_operations::status::sidecar_status::TaskStatus;
 use pitr_timeline::states::StateReport;
 
 use super::Overview;
-use super::html::Html;
 
-pub(super) fn draw(out: &mut Html, overview: &Overview<'_>, task: &TaskStatus) {
+pub(super) fn draw(overview: &Overview<'_>, task: &TaskStatus) -> Html {
     let window = task.archive.window();
     let stretches = window.stretches();
     let doubt_at = |at: Ts| {
@@ -21,7 +21,7 @@ pub(super) fn draw(out: &mut Html, overview: &Overview<'_>, task: &TaskStatus) {
     };
     let is_restorable = |at: &Ts| stretches.iter().any(|(from, to)| (from..=to).contains(&at));
     let Some(&(_, latest)) = stretches.last().filter(|_| task.archive_problem.is_none()) else {
-        return;
+        return Html::default();
     };
     let resolve = |text| Point::parse(text)?.resolve(Ts::compose(overview.now_ms, 0), Some(latest));
     let ends = stretches
@@ -40,13 +40,6 @@ pub(super) fn draw(out: &mut Html, overview: &Overview<'_>, task: &TaskStatus) {
         })
         .unwrap_or(latest);
     let picked = overview.picked.map_or(Ok(default), resolve);
-    match overview.picked {
-        None => out.markup("<p>This restores the state of ").text(&time::show(default).to_second()).markup(". For another time, click on the timeline or <a href=\"?at=latest\">enter it</a>.</p>"),
-        Some(text) => out
-            .markup("<form><label>Restore to <input name=at size=26 value=\"")
-            .text(&picked.as_ref().map_or(text.to_owned(), |at| exact_text(*at)))
-            .markup("\"></label> <button>Show the command</button></form>"),
-    };
     let states = task.long_term.states();
     let is_picked = |state: &&StateReport| match (&picked, overview.picked) {
         (Ok(at), _) => {
@@ -55,34 +48,44 @@ pub(super) fn draw(out: &mut Html, overview: &Overview<'_>, task: &TaskStatus) {
         }
         (Err(_), name) => state.kept_by.iter().any(|kept| Some(kept.as_str()) == name),
     };
-    if let Some(state) = states
+    let state = states
         .iter()
         .filter(is_picked)
-        .min_by_key(|state| state.problem.is_some())
-    {
-        if let Some(problem) = &state.problem {
-            draw_warning(
-                out,
-                &format!("This long-term state has a problem: {problem}."),
-            );
-        }
-        return draw_command(out, task, state.at.ts(), false);
-    }
+        .min_by_key(|state| state.problem.is_some());
+    let recoverable = task.archive.recoverable.as_ref();
+    let needs_snapshot = recoverable.is_some_and(|window| window.needs_full_copy);
 
-    match picked {
-        Ok(at) if is_restorable(&at) => {
-            if let Some(doubt) = doubt_at(at) {
-                draw_warning(out, &format!("This time is unproven: {}.", doubt.cause));
+    html! {
+        @if let Some(text) = overview.picked {
+            @let value = picked.as_ref().map_or(text.to_owned(), |at| exact_text(*at));
+            form {
+                label { "Restore to " input name="at" size="26" value=(value); }
+                " " button { "Show the command" }
             }
-            let recoverable = task.archive.recoverable.as_ref();
-            let needs_snapshot = recoverable.is_some_and(|window| window.needs_full_copy);
-            draw_command(out, task, at, needs_snapshot);
+        } @else {
+            p {
+                "This restores the state of " (time::show(default).to_second())
+                ". For another time, click on the timeline or " a href="?at=latest" { "enter it" } "."
+            }
         }
-        Ok(_) => draw_warning(
-            out,
-            "This time cannot be restored exactly. Pick one in a green part of the timeline.",
-        ),
-        Err(error) => draw_warning(out, &error.to_string()),
+        @match (state, &picked) {
+            (Some(state), _) => {
+                @if let Some(problem) = &state.problem {
+                    p.refusal { "This long-term state has a problem: " (problem) "." }
+                }
+                (draw_command(task, state.at.ts(), false))
+            }
+            (None, Ok(at)) if is_restorable(at) => {
+                @if let Some(doubt) = doubt_at(*at) {
+                    p.refusal { "This time is unproven: " (doubt.cause) "." }
+                }
+                (draw_command(task, *at, needs_snapshot))
+            }
+            (None, Ok(_)) => {
+                p.refusal { "This time cannot be restored exactly. Pick one in a green part of the timeline." }
+            }
+            (None, Err(error)) => { p.refusal { (error) } }
+        }
     }
 }
 
@@ -95,18 +98,12 @@ fn exact_text(at: Ts) -> String {
     }
 }
 
-fn draw_command(out: &mut Html, task: &TaskStatus, at: Ts, needs_snapshot: bool) {
-    let at = quoted(&exact_text(at));
-    out.markup("<pre>tikv-pitr restore point -u NEW_PD:2379 -s ")
-        .text(&quoted(&task.storage))
-        .markup(" --at ")
-        .text(&at);
-    if needs_snapshot {
-        out.markup(" --snapshot SNAPSHOT_URL");
+fn draw_command(task: &TaskStatus, at: Ts, needs_snapshot: bool) -> Html {
+    html! {
+        pre {
+            "tikv-pitr restore point -u NEW_PD:2379 -s " (quoted(&task.storage)) " --at " (quoted(&exact_text(at)))
+            @if needs_snapshot { " --snapshot SNAPSHOT_URL" }
+        }
+        small { "The cluster must be empty. Add " code { "--master-key" } " if the archive is encrypted." }
     }
-    out.markup("</pre><small>The cluster must be empty. Add <code>--master-key</code> if the archive is encrypted.</small>");
-}
-
-fn draw_warning(out: &mut Html, text: &str) {
-    out.markup("<p class=refusal>").text(text).markup("</p>");
 }

@@ -2,23 +2,23 @@
 
 use std::collections::BTreeMap;
 
+use maud::{Html, html};
 use pitr_foundation::cluster::members::StoreStatus;
 use pitr_foundation::cluster::task_state::{StateOnStore, TaskState};
 use pitr_foundation::size::bytes;
 use pitr_operations::status::sidecar_status::{SidecarStatus, TaskStatus};
 
-use super::html::Html;
 use super::verdict::Urgency;
 
 /// Draws a card for each store. `pages`: what its sidecar says, where it answered.
-pub(super) fn cards(
-    out: &mut Html,
-    stores: &[StoreStatus],
-    tasks: &[&TaskStatus],
-    pages: &BTreeMap<u64, SidecarStatus>,
-    is_pd_away: bool,
-) {
-    let mut cards: Vec<_> = stores.iter().map(|store| card(store, tasks)).collect();
+pub(super) fn cards(status: &SidecarStatus, pages: &BTreeMap<u64, SidecarStatus>) -> Html {
+    let tasks: Vec<_> = status.tasks.values().collect();
+    let mut cards: Vec<_> = status
+        .stores
+        .iter()
+        .map(|store| card(store, &tasks))
+        .collect();
+    let is_pd_away = !status.waiting_for.is_empty();
     if is_pd_away {
         for card in &mut cards {
             card.urgency = card.urgency.max(Urgency::Look);
@@ -26,11 +26,10 @@ pub(super) fn cards(
         }
     }
     cards.sort_by_key(|card| (std::cmp::Reverse(card.urgency), card.store.store_id));
-    out.markup("<h2>Stores</h2><div class=stores>");
-    for card in cards {
-        draw(out, &card, pages.get(&card.store.store_id));
+    html! {
+        h2 { "Stores" }
+        div.stores { @for card in &cards { (draw(card, pages.get(&card.store.store_id))) } }
     }
-    out.markup("</div>");
 }
 
 /// A state without the reason, which the page has above.
@@ -85,28 +84,30 @@ fn card<'a>(store: &'a StoreStatus, tasks: &[&TaskStatus]) -> Card<'a> {
     }
 }
 
-fn draw(out: &mut Html, card: &Card<'_>, page: Option<&SidecarStatus>) {
-    out.markup("<div class=\"store ").text(card.urgency.class());
-    out.markup("\"><b>Store ")
-        .text(&card.store.store_id.to_string());
-    out.markup("</b> <small>").text(&card.store.store_address);
-    out.markup("</small><br>").text(&card.state);
-    if let Some(page) = page {
-        let tasks = || page.tasks.values();
-        let rate: f64 = tasks().map(|task| task.events_per_second).sum();
-        let used = tasks().map(|task| task.memory_used_bytes).max();
-        let budget = tasks().map(|task| task.memory_budget_bytes).max();
-        out.markup("<br><small>")
-            .text(&format!("{rate:.0} changes/s"));
-        if let (Some(used), Some(budget)) = (used, budget.filter(|budget| *budget > 0)) {
-            out.markup(", memory ").text(&bytes(used));
-            out.markup(" of ").text(&bytes(budget));
-            out.markup("</small><meter max=1 high=0.9 value=");
-            out.text(&format!("{:.2}", used as f64 / budget as f64));
-            out.markup("></meter>");
-        } else {
-            out.markup("</small>");
+fn draw(card: &Card<'_>, page: Option<&SidecarStatus>) -> Html {
+    html! {
+        div class={ "store " (card.urgency.class()) } {
+            b { "Store " (card.store.store_id) } " " small { (card.store.store_address) }
+            br;
+            (card.state)
+            @if let Some(page) = page { br; (draw_load(page)) }
         }
     }
-    out.markup("</div>");
+}
+
+fn draw_load(page: &SidecarStatus) -> Html {
+    let tasks = || page.tasks.values();
+    let rate: f64 = tasks().map(|task| task.events_per_second).sum();
+    let used = tasks().map(|task| task.memory_used_bytes).max();
+    let budget = tasks().map(|task| task.memory_budget_bytes).max();
+    let memory = used.zip(budget.filter(|budget| *budget > 0));
+    html! {
+        small {
+            (format!("{rate:.0} changes/s"))
+            @if let Some((used, budget)) = memory { ", memory " (bytes(used)) " of " (bytes(budget)) }
+        }
+        @if let Some((used, budget)) = memory {
+            meter max="1" high="0.9" value=(format!("{:.2}", used as f64 / budget as f64)) {}
+        }
+    }
 }

@@ -216,7 +216,7 @@ fn no_text_from_outside_becomes_markup() {
         !page.contains("<script") && !page.contains("alert(1)</"),
         "{page}"
     );
-    assert!(page.contains("&lt;script&gt;alert(1)&lt;/script&gt;&quot;&#39;&amp;"));
+    assert!(page.contains("&lt;script&gt;alert(1)&lt;/script&gt;&quot;'&amp;"));
 }
 
 #[test]
@@ -230,10 +230,10 @@ fn only_a_restorable_time_gets_a_command() {
     };
     let (earlier, at) = (
         page("-1h"),
-        format!("--at &#39;{}&#39;</pre>", ago(3600).to_second()),
+        format!("--at '{}'</pre>", ago(3600).to_second()),
     );
     assert!(
-        earlier.contains(&at) && !earlier.contains("http-equiv=refresh"),
+        earlier.contains(&at) && !earlier.contains("http-equiv"),
         "{earlier}"
     );
     for picked in ["-5s", "-2d", "noon-ish"] {
@@ -260,7 +260,7 @@ fn without_storage() -> String {
 fn a_stopped_storage_is_the_headline_and_no_restore_is_offered() {
     let page = without_storage();
     assert!(
-        page.contains("headline>Not protected since ")
+        page.contains("headline\">Not protected since ")
             && page.contains(": the storage is unreachable</p>"),
         "{page}"
     );

@@ -1,13 +1,13 @@
 //! The top of the page: the verdict, one cause and one action. Further findings follow in small print.
 
+use maud::{Html, html};
 use pitr_failure::{Advice, advice, command};
 use pitr_format::Ts;
 use pitr_foundation::time;
 use pitr_operations::status::health::{self, TaskFacts};
 use pitr_operations::status::sidecar_status::{SidecarStatus, TaskStatus};
 
-use super::Overview;
-use super::html::Html;
+use super::{Overview, prose};
 use crate::advice::KnownArguments;
 
 /// The page has a color for each.
@@ -138,28 +138,19 @@ impl Verdict {
         }
     }
 
-    pub fn draw(&self, out: &mut Html, arguments: &KnownArguments) {
-        out.markup("<section class=\"verdict ")
-            .markup(self.urgency.class());
-        out.markup("\"><p class=headline>")
-            .text(&self.headline)
-            .markup("</p>");
-        if !self.action.is_empty() {
-            out.markup("<p><b>Action:</b> ")
-                .prose(&arguments.render(&self.action))
-                .markup("</p>");
-        }
-        if !self.window.is_empty() {
-            out.markup("<p>").text(&self.window).markup("</p>");
-        }
-        if !self.details.is_empty() {
-            out.markup("<ul class=causes>");
-            for detail in &self.details {
-                out.markup("<li>").prose(&arguments.render(detail));
+    pub fn draw(&self, arguments: &KnownArguments) -> Html {
+        html! {
+            section class={ "verdict " (self.urgency.class()) } {
+                p.headline { (self.headline) }
+                @if !self.action.is_empty() {
+                    p { b { "Action:" } " " (prose(&arguments.render(&self.action))) }
+                }
+                @if !self.window.is_empty() { p { (self.window) } }
+                @if !self.details.is_empty() {
+                    ul.causes { @for detail in &self.details { li { (prose(&arguments.render(detail))) } } }
+                }
             }
-            out.markup("</ul>");
         }
-        out.markup("</section>");
     }
 }
 
