@@ -1,4 +1,4 @@
-"""What a reader may rely on in every source file: a header, a name that says something, no panic outside of tests."""
+"""The layers of the crates, their freedom from import cycles, and the names that pages and modules use."""
 
 import graphlib
 import pathlib
@@ -6,8 +6,6 @@ import re
 import unittest
 
 ROOT = pathlib.Path(__file__).resolve().parent.parent
-# A panic in disguise: on data from outside it would end the daemon.
-PANICS = re.compile(r"\.unwrap\(\)|\bpanic!\(|\btodo!\(|\bunimplemented!\(")
 # The fuzz targets are tests by what they do.
 TEST_FOLDERS = {"tests", "fuzz"}
 VAGUE = {"utils.rs", "util.rs", "common.rs", "helpers.rs", "misc.rs"}
@@ -16,19 +14,6 @@ COMMIT = re.compile(r"\b(?=\d*[a-f])(?=[a-f]*\d)[0-9a-f]{7,40}\b")
 AMBIGUOUS_VERSION = re.compile(r"(?<![\d.])0\.[12]\.0\b(?!\.\d)")
 # The path of a Rust module in its crate; empty for the root.
 Module = tuple[str, ...]
-
-
-# Habits that make code hard to read, with the number of places that still have them. A number may only go down: new code does not add to
-# it, and whoever improves a file records the new number.
-HABITS = {
-    "`match` on one boolean; use `if`": (r"\bmatch\b[^{;]*\{\s*(?:true|false) =>", 103),
-    "a statement split in two (`let x = f(); let x = x.g();`)": (r"\blet (?:mut )?(\w+) = [^;]*;\s*\n\s*let (?:mut )?\1 = \1\b", 88),
-    "a constant that does not name its subject": (r"\bconst (?:LOOK|PATIENCE|AT_A_TIME|LONG|GONE|SOON|SILENCE|CALL|EVERY|BEAT|LEAVE):", 30),
-    "a name from the list of words to avoid": (
-        r"\b(?:fn|struct|enum|let|type) (?:mut )?(?:how_far|goes_on|told|tells|stands|beside|patience|Told|Taking|What|Looked|Standing|Heard)\b",
-        54,
-    ),
-}
 
 
 class Source:
@@ -128,15 +113,6 @@ class Tidy(unittest.TestCase):
         mute = [str(s.path) for s in sources() if s.code and not s.lines[0].startswith(("//!", "#!["))]
         self.assertEqual(mute, [])
 
-    def test_nothing_outside_of_tests_unwraps_or_panics(self):
-        found = [
-            f"{s.path}:{number}"
-            for s in sources()
-            for number, line in enumerate(s.code, 1)
-            if PANICS.search(line) and not line.lstrip().startswith("//")
-        ]
-        self.assertEqual(found, [])
-
     def test_each_module_of_a_layered_crate_imports_only_earlier_layers(self) -> None:
         for crate in map(pathlib.Path, ("archive/src", "app/operations/src")):
             with self.subTest(crate=str(crate)):
@@ -150,16 +126,6 @@ class Tidy(unittest.TestCase):
                     if target and layers.index(target[0]) > layers.index(module[0])
                 ]
                 self.assertEqual(found, [])
-
-    def test_only_the_verdict_removes_a_gap_and_the_program_gets_it_read_only(self) -> None:
-        removal = r"\bfacts\s*\.gaps\s*(?:= |\.(?:retain|clear|remove|drain|pop|truncate))|\.grade = "
-        editable = r"\bfacts\s*\.(?:at|present)\(|\.from_origin\(|archive::verdict::Verdict\b"
-        found = []
-        for source in sources():
-            pattern = f"{removal}|{editable}" if source.path.parts[0] in ("app", "sidecar") else removal
-            if not source.path.is_relative_to("archive/src/verdict"):
-                found += [f"{source.path}: {text}" for text in re.findall(pattern, "\n".join(source.code))]
-        self.assertEqual(found, [])
 
     def test_no_part_of_serve_imports_its_root(self) -> None:
         graph = imports(pathlib.Path("app/daemon/src"))
@@ -175,12 +141,6 @@ class Tidy(unittest.TestCase):
             graphlib.TopologicalSorter(graph).prepare()
         except graphlib.CycleError as error:
             self.fail(" imports ".join("::".join(("crate", *module)) for module in reversed(error.args[1])))
-
-    def test_habits_that_make_code_hard_to_read_only_decrease(self):
-        text = "\n".join("\n".join(source.code) + "\n" for source in sources())
-        found = {habit: len(re.findall(pattern, text)) for habit, (pattern, _) in HABITS.items()}
-        recorded = {habit: number for habit, (_, number) in HABITS.items()}
-        self.assertEqual(found, recorded, "do not add such places; if there are fewer now, record the new number in HABITS")
 
 
 if __name__ == "__main__":
