@@ -70,12 +70,10 @@ embedded: setup
 	scripts/embedded
 	cargo check --locked -p pitr-toy-engine
 
-# What users of the published crates depend on: the oldest compiler, the documentation and the packages.
-LIBRARIES = $(addprefix -p pitr-,archive authority budget capture cluster coordinator encryption env format observer proto restore-worker storage)
+# What users of the libraries depend on: the oldest compiler, and the documentation of the three entry crates.
 libraries: embedded
 	scripts/embedded --oldest-rust
-	RUSTDOCFLAGS='-D warnings' cargo doc --locked --no-deps $(LIBRARIES)
-	cargo package --quiet --locked --allow-dirty --no-verify $(LIBRARIES)
+	RUSTDOCFLAGS='-D warnings' cargo doc --locked --no-deps $(addprefix -p pitr-,capture observer restore-worker)
 
 lint: setup
 	cargo fmt --check

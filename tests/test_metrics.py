@@ -11,7 +11,7 @@ ROOT = pathlib.Path(__file__).resolve().parent.parent
 sys.path.insert(0, str(ROOT / "monitoring"))
 import write  # noqa: E402
 
-OBSERVER = ROOT / "observer" / "src" / "metrics.rs"
+OBSERVER = ROOT / "env" / "src" / "metrics.rs"
 SIDECAR = ROOT / "app" / "daemon" / "src" / "admin" / "metrics.rs"
 # Labels of the metrics that these functions of the observer make.
 LABELS = {"stages": {"stage"}, "counters": {"type"}, "gauges": {"task"}, "float_gauges": {"task"}}

@@ -3,17 +3,29 @@
 use pitr_format::Class;
 use pitr_storage::{StorageError, StorageErrorKind};
 
-const FOREIGN: &str = "another cluster wrote it before `log start --take-over`";
-const NEWER: &str = "a newer version of tikv-pitr wrote it";
+/// Why an object cannot be used, which decides what helps.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub enum DamageKind {
+    /// It is missing, cut or changed. A copy of it helps.
+    Corrupt,
+    /// It does not belong into the archive: a take-over had removed it, and it is back.
+    Foreign,
+    /// It is intact, and has a form that only a newer version reads.
+    Newer,
+}
 
 /// An object of the archive is missing, cut, or does not hold what its metadata says.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
 #[error("{} archive: {object}: {what}; {}", self.adjective(), self.advice())]
+#[non_exhaustive]
 pub struct Damage {
     /// Name of the object, relative to the archive.
     pub object: String,
     /// What is wrong.
     pub what: String,
+    /// Why the object cannot be used.
+    pub kind: DamageKind,
 }
 
 impl Damage {
@@ -22,45 +34,52 @@ impl Damage {
         Damage {
             object: object.into(),
             what: what.to_string(),
+            kind: DamageKind::Corrupt,
         }
     }
 
-    /// An object that a take-over had removed is back.
     pub(crate) fn foreign(object: &str) -> Self {
-        Damage::new(object, FOREIGN)
+        Damage {
+            kind: DamageKind::Foreign,
+            ..Damage::new(
+                object,
+                "another cluster wrote it before `log start --take-over`",
+            )
+        }
     }
 
-    /// An intact object has a form that this version cannot read. Released error types have no variant for that.
     pub(crate) fn newer(object: &str) -> Self {
-        Damage::new(object, NEWER)
+        Damage {
+            kind: DamageKind::Newer,
+            ..Damage::new(object, "a newer version of tikv-pitr wrote it")
+        }
     }
 
     /// Whether the object is intact, and needs a newer version.
     pub fn is_newer(&self) -> bool {
-        self.what == NEWER
-    }
-
-    fn adjective(&self) -> &'static str {
-        if self.is_newer() {
-            "unsupported"
-        } else {
-            "damaged"
-        }
-    }
-
-    fn advice(&self) -> &'static str {
-        if self.is_newer() {
-            return "upgrade to that version";
-        }
-        if self.is_foreign() {
-            return "delete this object";
-        }
-        "recover this object from a copy with `tikv-pitr archive repair -s URL --from COPY`, or restore to a time before it was written"
+        self.kind == DamageKind::Newer
     }
 
     /// Whether the object does not belong into the archive, so that a copy of it would not help.
     pub fn is_foreign(&self) -> bool {
-        self.what == FOREIGN
+        self.kind == DamageKind::Foreign
+    }
+
+    fn adjective(&self) -> &'static str {
+        match self.kind {
+            DamageKind::Corrupt | DamageKind::Foreign => "damaged",
+            DamageKind::Newer => "unsupported",
+        }
+    }
+
+    fn advice(&self) -> &'static str {
+        match self.kind {
+            DamageKind::Corrupt => {
+                "recover this object from a copy with `tikv-pitr archive repair -s URL --from COPY`, or restore to a time before it was written"
+            }
+            DamageKind::Foreign => "delete this object",
+            DamageKind::Newer => "upgrade to that version",
+        }
     }
 
     /// Damage does not go away.

@@ -8,6 +8,7 @@ use crate::damage::Damage;
 
 /// Why an archive cannot be opened.
 #[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum ArchiveError {
     /// `backupmeta` belongs to a snapshot backup.
     #[error("{uri}: {error}; specify the storage of the log backup")]

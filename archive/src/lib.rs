@@ -100,10 +100,10 @@ mod upgrade;
 pub mod verdict;
 pub mod verify;
 
-pub use damage::Damage;
+pub use damage::{Damage, DamageKind};
 pub use env::Env;
 pub use open::{Archive, ArchiveError};
-pub use plan::{Plan, PlanError, Window, plan, plan_in};
+pub use plan::{Plan, PlanError, Window, plan};
 pub use verify::{VerifyReport, verify};
 
 #[cfg(doctest)]

@@ -4,6 +4,7 @@
 //! [sorted parts](crate::sorted). Works without `backupmeta` and `.ts` (as TiKV alone leaves an archive) and says so.
 
 mod completeness;
+mod report;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -26,6 +27,7 @@ use crate::plaintext;
 use crate::slices::{Read, ReadLimits, Slice, coalesce};
 use crate::sorted::parts;
 use crate::truncation::expired_logs;
+pub use report::VerifyReport;
 
 /// Bounds of a check.
 #[derive(Clone, Debug)]
@@ -50,6 +52,7 @@ impl Default for VerifyOptions {
 
 /// Why a check could not be done; damage is not an error but a finding.
 #[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum VerifyError {
     /// The storage failed.
     #[error(transparent)]
@@ -69,54 +72,15 @@ impl VerifyError {
     }
 }
 
-/// What a check found.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct VerifyReport {
-    /// `.meta` objects.
-    pub metas: u64,
-    /// Referenced log objects.
-    pub objects: u64,
-    /// Slices that are whole.
-    pub slices: u64,
-    /// Records in them.
-    pub records: u64,
-    /// Bytes of log objects read.
-    pub bytes: u64,
-    /// Damage, by object.
-    pub problems: Vec<Damage>,
-    /// Log objects that no `.meta` refers to: left by flushes that did not end; harmless.
-    pub unreferenced: Vec<String>,
-    /// What a restore would miss.
-    pub warnings: Vec<String>,
-}
-
-impl VerifyReport {
-    /// Whether nothing is damaged.
-    pub fn is_sound(&self) -> bool {
-        self.problems.is_empty()
-    }
-
-    /// Adds what was found in another part.
-    fn add(&mut self, found: VerifyReport) {
-        self.slices += found.slices;
-        self.records += found.records;
-        self.bytes += found.bytes;
-        self.problems.extend(found.problems);
-    }
-}
-
 /// Checks every object of the log, and that a restore to its end lacks none.
 pub async fn verify(
     archive: &Archive,
     options: &VerifyOptions,
 ) -> Result<VerifyReport, VerifyError> {
-    let mut report = verify_objects(archive, options).await?;
+    let mut report = verify_objects(archive, options, &|_, _| ()).await?;
     if report.is_sound() {
-        match completeness::find_gaps(archive).await {
-            Ok((problem, warnings)) => {
-                report.problems.extend(problem);
-                report.warnings.extend(warnings);
-            }
+        match completeness::find_gaps(archive, &mut report).await {
+            Ok(()) => {}
             Err(ArchiveError::Storage(error)) => return Err(error.into()),
             Err(ArchiveError::Damage(damage)) => report.problems.push(damage),
             Err(ArchiveError::NotALog { uri, error }) => {
@@ -128,16 +92,8 @@ pub async fn verify(
 }
 
 /// Checks the objects that exist, meta by meta: in memory are the names of all log objects, and the slices of
-/// the metas at hand.
+/// the metas at hand. `progress` gets the bytes of the log that were checked so far, and their total.
 pub async fn verify_objects(
-    archive: &Archive,
-    options: &VerifyOptions,
-) -> Result<VerifyReport, VerifyError> {
-    verify_objects_with_progress(archive, options, &|_, _| ()).await
-}
-
-/// Like [`verify_objects`]. `progress` gets the bytes of the log that were checked so far, and their total.
-pub async fn verify_objects_with_progress(
     archive: &Archive,
     options: &VerifyOptions,
     progress: &(dyn Fn(u64, u64) + Sync),

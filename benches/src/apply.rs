@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use pitr_archive::plan::Slice;
 use pitr_format::key::append_encoded;
 use pitr_proto::errorpb;
 use pitr_proto::import_sstpb::import_sst_server::ImportSst;
@@ -23,7 +24,6 @@ use pitr_proto::metapb::{Peer, Region, RegionEpoch};
 use pitr_restore_worker::Env;
 use pitr_restore_worker::engine::rocks::RocksEngine;
 use pitr_restore_worker::engine::{Engine, EngineCf, EngineError, EngineOp, Pair};
-use pitr_restore_worker::plan::Slice;
 use pitr_restore_worker::service::{ImportHost, ImportLimits, ImportService, RegionError};
 use pitr_restore_worker::sst::Tables;
 use pitr_storage::{backend_of_url, open_url};

@@ -1,10 +1,10 @@
 //! An archive of the corpus, written by the observer as a daemon would.
 
 use bytes::Bytes;
+use pitr_archive::plan::{Plan, Slice, Window, plan};
 use pitr_format::backup_meta::{self, LogBackupMeta, SCHEMA_VERSION};
 use pitr_format::{EncodedRange, Ts, object_name};
 use pitr_observer::SourceEvent;
-use pitr_restore_worker::plan::{Plan, Slice, Window, plan};
 use pitr_restore_worker::{Archive, Env};
 use pitr_storage::SharedStorage;
 

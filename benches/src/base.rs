@@ -13,7 +13,7 @@ use pitr_restore_worker::base::Base;
 use pitr_restore_worker::engine::rocks::RocksEngine;
 use pitr_restore_worker::sst::Tables;
 use pitr_restore_worker::target::EngineTarget;
-use pitr_restore_worker::{Env, Plan, RestoreOptions, restore_onto};
+use pitr_restore_worker::{Env, Plan, RestoreOptions, RestoreSource, restore};
 use pitr_storage::{SharedStorage, open_url};
 
 use crate::Result;
@@ -119,7 +119,11 @@ pub async fn restore_once(base: &Base, records: u64) -> Result<Duration> {
     let target = EngineTarget::new(engine, env.spawner.clone());
     let plan = Plan::of_snapshot(String::new(), base.ts, &env);
     let (options, storage) = (RestoreOptions::rocks(dir.path(), env), base.storage.clone());
-    let restored = restore_onto(Some(base), &plan, storage, &target, options, Arc::default());
+    let source = RestoreSource {
+        base: Some(base),
+        plan: &plan,
+    };
+    let restored = restore(source, storage, &target, options, Arc::default());
     let (time, report) = timed_async(restored).await;
     match report?.written {
         written if written == records => Ok(time),

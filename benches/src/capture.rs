@@ -37,16 +37,16 @@ impl Capture {
     /// Starts an observer of all keys with two shards, and a subscription for the regions 1 to `regions`. It encrypts if the storage has keys.
     pub async fn start(storage: SharedStorage, regions: u64, slice_limit: u64) -> Result<Self> {
         let env = Env::with_registry(&Registry::new(), MEMORY)?;
-        let config = ObserverConfig {
-            slice_limit,
-            ..ObserverConfig::default()
-        };
         let cipher = match storage.keys() {
             Some(keys) => Some(keys.for_writing().await?.slices),
             None => None,
         };
-        let observer =
-            Observer::start_with_cipher(config, env.clone(), [EncodedRange::ALL], cipher)?;
+        let config = ObserverConfig {
+            slice_limit,
+            cipher,
+            ..ObserverConfig::default()
+        };
+        let observer = Observer::start(config, env.clone(), [EncodedRange::ALL])?;
         let config = FlusherConfig::new(1);
         let flusher = Flusher::open(storage, config, &env).await?;
         for id in 1..=regions {

@@ -2,6 +2,7 @@
 //! storage behind it has; [`crate::generated_storage`] adds objects.
 
 use std::ops::Range;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -107,5 +108,14 @@ impl<C: Change> Storage for ChangedStorage<C> {
 
     fn uri(&self) -> String {
         self.storage.uri()
+    }
+
+    async fn folders(&self) -> Result<Vec<String>> {
+        self.change.request().await;
+        self.storage.folders().await
+    }
+
+    async fn remove_leftovers(&self, older_than: Duration) -> Result<u64> {
+        self.storage.remove_leftovers(older_than).await
     }
 }

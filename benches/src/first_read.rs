@@ -89,7 +89,7 @@ pub async fn get(storage: SharedStorage, key: &[u8], at: Ts) -> Result<(Option<V
     let found = data.while_read(data.get(key, at)).await?;
     let trust = data.plan().trust(Purpose::Keys);
     if !trust.is_exact() {
-        return Err(format!("the verdict is {:?}", trust.findings).into());
+        return Err(format!("the verdict is {:?}", trust.findings()).into());
     }
     let value = found.and_then(|found| found.value.as_deref().map(<[u8]>::to_vec));
     Ok((value, data.plan().slices.write.slices))

@@ -5,12 +5,13 @@
 //! the trait sees the generated objects too.
 
 use std::ops::Range;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
 use pitr_storage::{
-    ObjectInfo, ObjectVersion, Payload, Result, SharedStorage, Storage, StorageError,
-    StorageErrorKind,
+    ObjectInfo, ObjectVersion, Payload, Result, SharedKeys, SharedStorage, Storage, StorageError,
+    StorageErrorKind, folders_by_listing,
 };
 
 /// Read-only generated objects, in addition to those of another storage.
@@ -145,6 +146,18 @@ impl Storage for GeneratedStorage {
 
     fn uri(&self) -> String {
         self.storage.uri()
+    }
+
+    async fn folders(&self) -> Result<Vec<String>> {
+        folders_by_listing(self).await
+    }
+
+    async fn remove_leftovers(&self, _older_than: Duration) -> Result<u64> {
+        Ok(0)
+    }
+
+    fn keys(&self) -> Option<SharedKeys> {
+        None
     }
 }
 

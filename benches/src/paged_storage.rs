@@ -4,11 +4,15 @@
 use std::collections::BTreeMap;
 use std::ops::{Bound, Range};
 use std::sync::Arc;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
 use parking_lot::Mutex;
-use pitr_storage::{ObjectInfo, ObjectVersion, Payload, Result, SharedStorage, Storage, open_url};
+use pitr_storage::{
+    ObjectInfo, ObjectVersion, Payload, Result, SharedKeys, SharedStorage, Storage,
+    folders_by_listing, open_url,
+};
 
 /// `memory://`, with an ordered index of its names.
 pub struct PagedStorage {
@@ -119,5 +123,17 @@ impl Storage for PagedStorage {
 
     fn uri(&self) -> String {
         self.objects.uri()
+    }
+
+    async fn folders(&self) -> Result<Vec<String>> {
+        folders_by_listing(self).await
+    }
+
+    async fn remove_leftovers(&self, _older_than: Duration) -> Result<u64> {
+        Ok(0)
+    }
+
+    fn keys(&self) -> Option<SharedKeys> {
+        None
     }
 }

@@ -4,11 +4,11 @@
 use std::sync::{Arc, LazyLock};
 use std::time::Instant;
 
+use pitr_archive::plan::{Window, plan_with_scope};
 use pitr_format::meta::{build_group, build_metadata, encode_metadata};
 use pitr_format::object_name::MetaName;
 use pitr_format::{EncodedKey, Ts};
 use pitr_proto::backup::{DataFileInfo, FileType, Metadata};
-use pitr_restore_worker::plan::{Window, plan_with_scope};
 use pitr_restore_worker::{Archive, Env};
 use pitr_storage::{ObjectInfo, SharedStorage, open_url};
 

@@ -9,8 +9,11 @@ use std::time::{Duration, Instant};
 use async_trait::async_trait;
 use bytes::Bytes;
 use pitr_archive::coverage::{self, Completeness};
+use pitr_archive::inventory::gaps;
+use pitr_archive::plan::{JudgedPlan, WorkFiles};
 use pitr_archive::truncation::Sweep;
-use pitr_archive::{Archive, Env, Window, meta_index, plan_in};
+use pitr_archive::verdict::Origin;
+use pitr_archive::{Archive, Env, Window, meta_index};
 use pitr_budget::MemoryBudget;
 use pitr_copy::{Copier, Options};
 use pitr_format::chain::{ChainLink, ChainNote, CoveredRange, EarlierMetas};
@@ -125,13 +128,21 @@ impl Log {
         self.measure("plan", async {
             let archive = Archive::open(self.source.clone(), env()).await?;
             let last_day = self.rounds / DAYS;
+            let start = time(self.rounds - last_day);
             let window = Window {
-                start: Some(time(self.rounds - last_day)),
+                start: Some(start),
                 restored: end,
                 ranges: Vec::new(),
                 log_only: true,
             };
-            let plan = plan_in(&archive, &window, dir).await?;
+            let facts = gaps::of_catalog(&archive, Vec::new());
+            let files = WorkFiles {
+                temp_dir: Some(dir),
+                proof_cache: None,
+            };
+            let judged =
+                JudgedPlan::new(&archive, &window, facts, Origin::state(start), files).await?;
+            let plan = judged.refuse_gaps()?.plan;
             expect_count("slices in the plan", plan.write.slices, last_day * STORES)
         })
         .await?;

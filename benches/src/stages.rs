@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
+use pitr_archive::merge::{SortOptions, Sorter, Tag};
 use pitr_budget::MemoryBudget;
 use pitr_format::OpKind;
 use pitr_format::frame::{FrameEncoder, Scratch};
 use pitr_format::record::RecordIter;
 use pitr_format::slice::{EncodedSlice, SliceBuilder, SliceId, verify_slice};
 use pitr_restore_worker::Env;
-use pitr_restore_worker::merge::{SortOptions, Sorter, Tag};
 use pitr_restore_worker::sst::SstWriter;
 use pitr_restore_worker::sst::rocks::RocksSstFactory;
 

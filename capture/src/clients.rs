@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use pitr_cluster::etcd::EtcdClient;
 use pitr_cluster::pd::{PdClient, PdError, PdOptions};
+use pitr_cluster::stores::holds_data;
 use pitr_cluster::tasks::TaskRegistry;
 use pitr_cluster::tls::Security;
-use pitr_coordinator::directory::holds_data;
 use pitr_proto::metapb;
 
 use crate::CaptureError;

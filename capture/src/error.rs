@@ -11,8 +11,8 @@ use pitr_cluster::etcd::EtcdError;
 use pitr_cluster::pd::PdError;
 use pitr_cluster::tasks::TaskError;
 use pitr_format::Ts;
+use pitr_observer::StartError;
 use pitr_observer::log_writer::WriteError;
-use pitr_observer::observer::StartError;
 use pitr_observer::{Fault, FlushError, PublishError, SealError};
 use pitr_storage::StorageError;
 

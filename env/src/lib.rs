@@ -1,4 +1,4 @@
-//! What a library of ours takes from the process it lives in: time, threads and randomness.
+//! What a library of ours takes from the process it lives in: time, threads, randomness, memory and metrics, all in one [`Env`].
 //!
 //! `observer` and `restore-worker` call no clock, start no thread and draw no random number on
 //! their own; they ask these traits. An embedder implements them over what its process has, the
@@ -9,6 +9,8 @@
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
 mod clock;
+mod env;
+pub mod metrics;
 mod random;
 #[doc(hidden)]
 pub mod secret_file;
@@ -16,6 +18,7 @@ mod spawn;
 mod wait;
 
 pub use clock::{Clock, Sleep, SystemClock};
+pub use env::Env;
 pub use random::{Random, SystemRandom};
 pub use spawn::{Spawn, Step, SystemSpawner, Worker, unblock};
 pub use wait::{back_off, back_off_as_asked, within};

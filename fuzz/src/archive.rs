@@ -2,9 +2,7 @@
 
 use pitr_format::Ts;
 use pitr_restore_worker::Env;
-use pitr_restore_worker::archive::Archive;
-use pitr_restore_worker::plan::{PlanError, Window, plan};
-use pitr_restore_worker::verify::{VerifyOptions, verify};
+use pitr_restore_worker::{Archive, PlanError, VerifyOptions, Window, plan, verify};
 use pitr_storage::open_url;
 
 /// Most objects of one input.
@@ -40,7 +38,10 @@ async fn read(data: &[u8]) -> Option<()> {
     };
     let planned = plan(&archive, &window).await;
     if report.is_sound() {
-        assert!(!matches!(planned, Err(PlanError::Damage(_))));
+        assert!(!matches!(
+            planned,
+            Err(PlanError::Damage(_) | PlanError::Gap { .. })
+        ));
     }
     Some(())
 }

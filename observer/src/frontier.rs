@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use parking_lot::RwLock;
-pub use pitr_format::frontier::{FrontierMap, RangeProgress};
+use pitr_format::frontier::{FrontierMap, RangeProgress};
 use pitr_format::{EncodedRange, Ts};
 
 use crate::router::TaskRanges;

@@ -11,13 +11,13 @@
 //! The library is what sits between a source of changes (a CDC stream, or hooks inside an engine)
 //! and object storage. Threads, clock, randomness, metrics registry and memory are the embedder's
 //! ([`Env`]); object I/O runs on the caller's tokio runtime, PD is behind [`ProgressSink`]. Read in
-//! the order of the data: [`source`], [`tracker`], [`router`], [`slices`], [`shard`], [`encode`],
-//! [`observer`], [`flush`], [`publish`]; [`log_writer`] has the order of all.
+//! the order of the data: `source`, `tracker`, `router`, `slices`, `shard`, `encode`,
+//! `observer`, `flush`, `publish`; [`log_writer`] has the order of all.
 //!
 //! What the caller does:
 //!
 //! 1. hand over events ([`ObserverHandle::try_send`]); start subscriptions at
-//!    [`frontier::SharedFrontier::min_over`] of their range;
+//!    [`SharedFrontier::min_over`] of their range;
 //! 2. call [`LogWriter::step`] again and again: it seals, flushes and publishes when that is due,
 //!    and repeats what failed;
 //! 3. with several stores, pass the global checkpoint that the coordinator computes to
@@ -85,42 +85,35 @@
 
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
-#[doc(hidden)]
-pub mod encode;
-pub mod env;
-pub mod flush;
-pub mod flush_loop;
-#[doc(hidden)]
-pub mod frontier;
+mod encode;
+mod flush;
+mod flush_loop;
+mod frontier;
 mod log;
 pub mod log_writer;
-pub mod metrics;
-pub mod observer;
+mod observer;
 mod pressure;
-pub mod publish;
-#[doc(hidden)]
-pub mod router;
-pub mod schedule;
-#[doc(hidden)]
-pub mod shard;
+mod publish;
+mod router;
+mod schedule;
+mod shard;
 mod shard_queue;
 mod shard_worker;
-#[doc(hidden)]
-pub mod slices;
-pub mod source;
-#[doc(hidden)]
-pub mod tracker;
+mod slices;
+mod source;
+mod timing;
+mod tracker;
 
 pub use encode::StoredSlice;
-pub use env::Env;
 pub use flush::flusher::{FlushError, Flusher, FlusherConfig};
 pub use flush::generation::{FlushedProof, Generation, SealError};
-pub use flush_loop::FlushLoop;
-pub use frontier::{FrontierMap, RangeProgress, SharedFrontier};
+pub use flush_loop::{Action, EndReason, FlushLoop, LogState};
+pub use frontier::SharedFrontier;
 pub use log::{Log, LogError, create_archive};
 pub use log_writer::{LogHost, LogWriter};
-pub use metrics::{Metrics, TaskStatus};
-pub use observer::{Observer, ObserverConfig, ObserverHandle, SendError};
+pub use observer::{Observer, ObserverConfig, ObserverHandle, SendError, StartError};
+pub use pitr_env::Env;
+pub use pitr_env::metrics::{self, Metrics, TaskStatus};
 pub use publish::{
     Absorbed, FlushTable, ProgressSink, PublishError, Published, Publisher, PublisherConfig,
     RegionProgress, SinkError,
@@ -135,4 +128,4 @@ pub use source::{RegionMeta, SourceEvent, SubId};
 pub use pitr_encryption;
 pub use pitr_format::Ts;
 pub use pitr_storage::open_url;
-pub use {pitr_budget, pitr_env, pitr_format, pitr_proto, pitr_storage};
+pub use {pitr_archive, pitr_budget, pitr_env, pitr_format, pitr_proto, pitr_storage};

@@ -45,20 +45,13 @@ pub trait LogHost: Send {
     }
 
     /// Checks that the flushed objects are in the archive in which the log began: an unmounted file
-    /// system leaves an empty directory that accepts every write. If the host cannot tell, it returns
-    /// an error, because a later check says nothing about this flush.
-    async fn confirm_flush(&mut self, _proof: &FlushedProof) -> Result<(), Self::Error> {
-        Ok(())
-    }
-
-    /// [`LogHost::confirm_flush`] for a host that can also tell later: after [`StepError::Retry`] the next step asks it
-    /// again, and nothing is written anew. What it says then has to hold for this flush, however late it is.
+    /// system leaves an empty directory that accepts every write. After [`StepError::Retry`], the next step asks again and writes
+    /// nothing anew. So a host whose later answer says nothing about this flush returns [`StepError::Restart`] if it cannot tell.
     async fn confirm_durable(
         &mut self,
-        proof: &FlushedProof,
+        _proof: &FlushedProof,
     ) -> Result<(), StepError<Self::Error>> {
-        let confirmed = self.confirm_flush(proof).await;
-        confirmed.map_err(StepError::Restart)
+        Ok(())
     }
 
     /// Checks the same before a publication.

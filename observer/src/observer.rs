@@ -18,8 +18,8 @@ use pitr_format::cipher::SliceCipher;
 use pitr_format::{Class, EncodedRange, Ts};
 use tokio::sync::{Mutex, oneshot};
 
+use crate::Env;
 use crate::encode::{Closed, Encoders};
-use crate::env::Env;
 use crate::flush::generation::{Generation, SealError, SealedShard};
 use crate::pressure::Pressure;
 use crate::router::{TaskRanges, shard_of};
@@ -31,7 +31,7 @@ use crate::source::{SourceEvent, SubId};
 /// Subscriptions in one message about a resolved ts: such messages wait in queues outside of the memory budget.
 const RESOLVED_AT_A_TIME: usize = 1024;
 
-/// Sizes of an observer.
+/// The sizes of an observer, and its cipher.
 #[derive(Clone, Debug)]
 pub struct ObserverConfig {
     /// Workers; at least 1.
@@ -43,6 +43,9 @@ pub struct ObserverConfig {
     /// Workers that compress slices; at least 1. Each holds a zstd context and buffers of 3.7 MB
     /// together while there is work.
     pub encoders: usize,
+    /// Encrypts each slice as soon as it is compressed, so temporary files contain no plaintext either. An encrypted archive requires
+    /// the cipher that the keys of its storage give for writing.
+    pub cipher: Option<SliceCipher>,
 }
 
 impl Default for ObserverConfig {
@@ -52,6 +55,7 @@ impl Default for ObserverConfig {
             queue_events: 1024,
             slice_limit: 256 << 20,
             encoders: 2,
+            cipher: None,
         }
     }
 }
@@ -105,17 +109,6 @@ impl Observer {
         env: Env,
         ranges: impl IntoIterator<Item = EncodedRange>,
     ) -> Result<ObserverHandle, StartError> {
-        Observer::start_with_cipher(config, env, ranges, None)
-    }
-
-    /// [`Observer::start`] for a log that may be encrypted. Slices are encrypted as soon as they are compressed, so temporary files
-    /// contain no plaintext either.
-    pub fn start_with_cipher(
-        config: ObserverConfig,
-        env: Env,
-        ranges: impl IntoIterator<Item = EncodedRange>,
-        cipher: Option<SliceCipher>,
-    ) -> Result<ObserverHandle, StartError> {
         let ranges = Arc::new(TaskRanges::new(ranges));
         let metrics = &env.metrics;
         metrics.memory_budget.set(env.budget.limit() as i64);
@@ -128,7 +121,7 @@ impl Observer {
             config.encoders,
             env.spawner.as_ref(),
             Arc::new(Pressure::new(budget, spill, temp_bytes)),
-            cipher.map(|cipher| (cipher, env.random.clone())),
+            config.cipher.map(|cipher| (cipher, env.random.clone())),
         )?;
         let gauges = Arc::new(Gauges::default());
         let mut queues = Vec::new();

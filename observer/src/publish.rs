@@ -13,13 +13,14 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use pitr_format::frontier::RangeProgress;
 use pitr_format::object_name::checkpoint_path;
 use pitr_format::{Class, EncodedRange, Ts, checkpoint_ts};
 use pitr_storage::{SharedStorage, StorageError, empty_if_oversized};
 
-use crate::env::Env;
+use crate::Env;
 use crate::flush::generation::FlushedProof;
-use crate::frontier::{RangeProgress, SharedFrontier};
+use crate::frontier::SharedFrontier;
 use crate::metrics::Metrics;
 use crate::router::TaskRanges;
 use crate::source::RegionMeta;
@@ -80,6 +81,7 @@ impl SinkError {
 
 /// A step of the publication failed; the steps before it hold. Publish again.
 #[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum PublishError {
     /// The checkpoint object of the store could not be read at the start.
     #[error("cannot read the store's checkpoint object: {0}")]
@@ -165,7 +167,7 @@ pub struct Publisher {
     config: PublisherConfig,
     storage: SharedStorage,
     sink: Arc<dyn ProgressSink>,
-    metrics: Metrics,
+    metrics: Arc<Metrics>,
     frontier: SharedFrontier,
     /// Progress of the last generation that goes on from where the next one gets.
     waiting: Vec<RangeProgress>,

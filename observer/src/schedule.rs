@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 /// The shortest interval that [`FlushSchedule::new`] accepts.
-pub const MIN_INTERVAL: Duration = Duration::from_secs(1);
+const MIN_INTERVAL: Duration = Duration::from_secs(1);
 const FIRST_RETRY: Duration = Duration::from_secs(1);
 const LAST_RETRY: Duration = Duration::from_secs(16);
 
@@ -34,7 +34,7 @@ pub struct FlushSchedule {
 }
 
 impl FlushSchedule {
-    /// `interval` is raised to [`MIN_INTERVAL`]; `size_limit` counts buffered bytes.
+    /// `interval` is raised to one second; `size_limit` counts buffered bytes.
     pub fn new(interval: Duration, size_limit: u64, now: Duration) -> Self {
         FlushSchedule {
             interval: interval.max(MIN_INTERVAL),

@@ -16,11 +16,12 @@ use pitr_format::{OpKind, RecordBatch, Ts};
 use prometheus::Histogram;
 use tokio::sync::oneshot;
 
+use crate::Env;
 use crate::encode::{Closed, EncodeResult};
-use crate::env::Env;
 use crate::router::TaskRanges;
 use crate::slices::{CLOSE_AT, CLOSE_SHORT_AT, OpenSlices, SealedSlots};
 use crate::source::{SourceEvent, SubId};
+use crate::timing::observe_since;
 use crate::tracker::{Tracker, TrackerSeal};
 
 /// A row that could not be kept. Its subscription claims nothing more: end it and subscribe again,
@@ -62,7 +63,7 @@ pub struct ShardCore {
 
 impl ShardCore {
     /// An empty shard. `slice_limit`: plaintext bytes at which a slice is closed, if that is less
-    /// than [`crate::slices::CLOSE_AT`].
+    /// than 1 MiB.
     pub fn new(ranges: Arc<TaskRanges>, slice_limit: u64, env: Env) -> Self {
         let stages = &env.metrics.event_handle_duration;
         ShardCore {
@@ -133,7 +134,7 @@ impl ShardCore {
                 // The rest of the batch is kept: rows do no harm, and the claim stands still.
             }
         }
-        self.env.note_since(began, &self.append_seconds);
+        observe_since(self.env.clock.as_ref(), began, &self.append_seconds);
     }
 
     /// Stops the claim of a subscription that lost a row; told once per subscription.

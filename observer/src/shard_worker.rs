@@ -14,8 +14,8 @@ use pitr_budget::Reservation;
 use pitr_env::{Step, Worker};
 use tokio::sync::oneshot;
 
+use crate::Env;
 use crate::encode::{Closed, EncodeResult, Encoders};
-use crate::env::Env;
 use crate::shard::{ShardCore, ShardSeal};
 use crate::shard_queue::{Inbox, ShardMessage};
 use crate::source::SourceEvent;

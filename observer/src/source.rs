@@ -3,17 +3,7 @@
 //! A source is the CDC stream of a store or the in-process hook of an engine fork. It speaks in
 //! *subscriptions*: one subscription is one uninterrupted observation of one region, from a
 //! checkpoint on. Region ids are labels; truth is the key range with a ts
-//! ([`crate::frontier::FrontierMap`]).
-//!
-//! The source promises, per subscription and in the order of its events:
-//! 1. `Started`, then any `Batch` and `Resolved`, then `Ended`;
-//! 2. the batches of the initial scan (all versions above `checkpoint_ts`) come before the first
-//!    `Resolved`;
-//! 3. `Resolved{ts}` comes only after every row of the region with commit ts ≤ `ts` was handed
-//!    over in a `Batch`;
-//! 4. if a batch cannot be handed over, nothing of that subscription follows but `Ended`.
-//!
-//! The observer keeps that order: one subscription belongs to one shard.
+//! ([`pitr_format::frontier::FrontierMap`]).
 
 use pitr_format::{EncodedRange, RecordBatch, Ts};
 
@@ -34,6 +24,16 @@ pub struct RegionMeta {
 }
 
 /// One event of a source.
+///
+/// The source promises, per subscription and in the order of its events:
+/// 1. `Started`, then any `Batch` and `Resolved`, then `Ended`;
+/// 2. the batches of the initial scan (all versions above `checkpoint_ts`) come before the first
+///    `Resolved`;
+/// 3. `Resolved{ts}` comes only after every row of the region with commit ts ≤ `ts` was handed
+///    over in a `Batch`;
+/// 4. if a batch cannot be handed over, nothing of that subscription follows but `Ended`.
+///
+/// The observer keeps that order: one subscription belongs to one shard.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SourceEvent {
     /// A subscription begins. All rows of the region with commit ts ≤ `checkpoint_ts` are durable

@@ -14,8 +14,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use pitr_format::Ts;
+use pitr_format::frontier::RangeProgress;
 
-use crate::frontier::RangeProgress;
 use crate::source::{RegionMeta, SubId};
 
 #[derive(Debug)]
@@ -163,11 +163,6 @@ impl Tracker {
     /// Running subscriptions.
     pub fn len(&self) -> usize {
         self.subs.len()
-    }
-
-    /// Whether no subscription runs.
-    pub fn is_empty(&self) -> bool {
-        self.subs.is_empty()
     }
 
     /// The claims at this very moment. To be called together with sealing the slices.

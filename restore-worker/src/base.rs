@@ -6,7 +6,6 @@
 
 use std::sync::Arc;
 
-use pitr_archive::Archive;
 use pitr_archive::encryption::require_keys;
 use pitr_archive::snapshots::folders::list_path;
 use pitr_archive::snapshots::{FileList, ListError, Snapshot};
@@ -45,15 +44,8 @@ pub struct Base {
 }
 
 impl Base {
-    /// Opens the snapshot in a folder of an archive, with the keys of its storage.
-    pub async fn open(archive: &Archive, folder: &str, tables: Tables) -> Result<Base, ListError> {
-        let snapshot = Snapshot::of_catalog(archive, Ts::ZERO, folder);
-        Base::of_snapshot(archive.storage(), &snapshot, tables).await
-    }
-
-    /// Like [`Base::open`], for any kind of snapshot.
-    #[doc(hidden)]
-    pub async fn of_snapshot(
+    /// Opens a snapshot of an archive, with the keys of its storage.
+    pub async fn open(
         storage: &SharedStorage,
         snapshot: &Snapshot,
         tables: Tables,

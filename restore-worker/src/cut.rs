@@ -10,6 +10,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use pitr_archive::merge::{EntryRef, MergeStream, Position, SortError, Sorted, Tag};
 use pitr_env::Random;
 use pitr_format::digest::{RecordDigest, RecordHash, ScanDigest};
 use pitr_format::key::{TS_LEN, decode_prefix, split_versioned};
@@ -17,7 +18,6 @@ use pitr_format::write_cf::{WriteType, WriteView};
 use pitr_format::{Cf, Class, EncodedRange, Ts};
 
 use crate::expect::Expected;
-use crate::merge::{EntryRef, MergeStream, Position, SortError, Sorted, Tag};
 use crate::regions::RegionTable;
 use crate::sst::{SstError, SstFactory, SstFile, SstWriter};
 use crate::target::TargetRegion;

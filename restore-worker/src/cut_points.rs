@@ -1,10 +1,10 @@
 //! Where sorted records can be divided into parts of one size, without writing them.
 
 use bytes::Bytes;
+use pitr_archive::merge::{MergeStream, SortError};
 use pitr_format::key::TS_LEN;
 
 use crate::cut::SortedRecords;
-use crate::merge::{MergeStream, SortError};
 
 /// The encoded keys at which parts of about `bytes` bytes begin, but for the first part. All versions of a key stay together.
 pub(crate) fn cut_points(records: &SortedRecords, bytes: u64) -> Result<Vec<Bytes>, SortError> {

@@ -6,21 +6,14 @@
 //!
 //! | module | step |
 //! |---|---|
-//! | [`env`](mod@env) | clock, threads, randomness and memory of the embedder |
-//! | [`archive`] | opens an archive: what it says about itself, its metas |
-//! | [`inventory`], [`verdict`] | which points in time are exact, unproven, inexact or refused |
-//! | [`point`] | chooses the snapshot for a point in time, and plans the log since |
-//! | [`plan`](mod@plan) | metas and window → range requests; printable |
-//! | [`fetch`] | bytes of a request, proved slice by slice |
+//! | `point` | chooses the snapshot for a point in time, and has `pitr-archive` plan and judge the log since |
 //! | `partition` | which keys are restored together |
-//! | [`filter`], [`rewrite`] | which records, under which key |
-//! | [`merge`] | external sort within a memory bound |
-//! | [`cut`], [`sst`] | join of values and write records, files per target region |
-//! | [`base`] | a snapshot that the log goes on from |
-//! | [`restore`](mod@restore) | the driver: all of the above into a [`target`], with a report and its proof |
-//! | [`verify`](mod@verify) | checks an archive without restoring it |
+//! | `filter`, `rewrite` | which records, under which key |
+//! | `cut`, [`sst`] | join of values and write records, files per target region |
+//! | `base` | a snapshot that the log goes on from |
+//! | `restore` | the driver: all of the above into a [`target`], with a report and its proof |
 //! | `service` (feature `import`) | `import_sstpb.ImportSST` over an engine |
-//! | [`engine`], [`browse`], [`digest`] | an engine to restore into and to read afterwards |
+//! | [`engine`], `browse`, [`digest`] | an engine to restore into and to read afterwards |
 //!
 //! An engine fork brings its own [`engine::Engine`] or [`target::Target`] and its own
 //! [`sst::SstFactory`], and links neither RocksDB nor gRPC (`default-features = false`);
@@ -55,6 +48,7 @@
 
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
+#[doc(hidden)]
 pub mod base;
 #[doc(hidden)]
 pub mod browse;
@@ -71,7 +65,9 @@ mod partition;
 pub mod point;
 #[doc(hidden)]
 pub mod regions;
+#[doc(hidden)]
 pub mod restore;
+#[doc(hidden)]
 pub mod rewrite;
 #[cfg(feature = "import")]
 pub mod service;
@@ -79,13 +75,15 @@ pub mod sst;
 mod state;
 pub mod target;
 
-// What lies in `pitr-archive` is offered under its old paths too.
+pub use pitr_archive::plan::plan;
+pub use pitr_archive::verify::{VerifyError, VerifyOptions, verify};
 pub use pitr_archive::{
-    Archive, ArchiveError, Damage, Env, Plan, PlanError, VerifyReport, Window, damage, env, fetch,
-    inventory, merge, open as archive, plan, plan_in, verdict, verify,
+    Archive, ArchiveError, Damage, DamageKind, Plan, PlanError, VerifyReport, Window, verdict,
 };
-pub use point::plan_point;
-pub use restore::{Progress, Report, RestoreError, RestoreOptions, restore, restore_onto};
+pub use pitr_env::Env;
+pub use point::{PointPlan, plan_point};
+pub use restore::{Progress, Report, RestoreError, RestoreOptions, RestoreSource, restore};
+pub use rewrite::Rewrite;
 pub use state::State;
 
 // The crates whose types appear in this API, so that a host needs no other dependency.
@@ -93,4 +91,4 @@ pub use state::State;
 pub use pitr_encryption;
 pub use pitr_format::Ts;
 pub use pitr_storage::open_existing_url;
-pub use {pitr_budget, pitr_env, pitr_format, pitr_proto, pitr_storage};
+pub use {pitr_archive, pitr_budget, pitr_env, pitr_format, pitr_proto, pitr_storage};

@@ -11,9 +11,10 @@ use pitr_archive::{Archive, Damage, Plan, PlanError, Window, states};
 use pitr_format::Ts;
 
 use crate::base::Base;
+use crate::restore::RestoreSource;
 use crate::sst::Tables;
 
-/// The arguments of [`restore_onto`](crate::restore_onto).
+/// What [`restore`](crate::restore()) reads for a point in time.
 #[non_exhaustive]
 pub struct PointPlan {
     /// The snapshot; `None` if the log has everything.
@@ -22,6 +23,15 @@ pub struct PointPlan {
     pub plan: Plan,
     /// Exact, or unproven with the cause.
     pub verdict: Verdict,
+}
+
+impl<'a> From<&'a PointPlan> for RestoreSource<'a> {
+    fn from(point: &'a PointPlan) -> Self {
+        RestoreSource {
+            base: point.base.as_ref(),
+            plan: &point.plan,
+        }
+    }
 }
 
 /// Plans the restore of all keys of the log to `time`, or to the latest time. A long-term state of that time stands in for a log
@@ -36,7 +46,8 @@ pub async fn plan_point(
     query.time = time.or(Some(Ts::MAX));
     let inventory = Inventory::load(archive, &query).await?;
     let planned = plan_log(archive, &inventory, time, tables, temp_dir).await;
-    let is_refused = |at: &Ts| planned.is_err() || inventory.facts.at(*at).grade == Grade::Refused;
+    let is_refused =
+        |at: &Ts| planned.is_err() || inventory.facts.judge(*at).grade == Grade::Refused;
     let Some(time) = time.filter(is_refused) else {
         return planned;
     };
@@ -64,7 +75,9 @@ async fn plan_log(
     let plan = |snapshot| plan_from(archive, &inventory.facts, snapshot, time, tables, temp_dir);
     let choice = inventory.choose(archive, time, None);
     match plan(choice.snapshot).await {
-        Err(refusal @ PlanError::Damage(_)) if choice.fallback.is_some() => {
+        Err(refusal @ (PlanError::Damage(_) | PlanError::Gap { .. }))
+            if choice.fallback.is_some() =>
+        {
             plan(inventory.choose(archive, time, choice.fallback).snapshot)
                 .await
                 .or(Err(refusal))
@@ -111,7 +124,7 @@ async fn plan_from(
     let ranges = pitr_archive::coverage::ranges_of(&archive.info).unwrap_or_default();
     let (mut base, mut origin) = (None, Origin::state(facts.log_start));
     if let Some(snapshot) = snapshot {
-        let opened = match Base::of_snapshot(archive.storage(), &snapshot, tables.clone()).await {
+        let opened = match Base::open(archive.storage(), &snapshot, tables.clone()).await {
             Err(ListError::Storage(error)) => return Err(error.into()),
             opened => opened.map_err(|error| Damage::new(list_path(&snapshot.folder), error))?,
         };

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use bytes::Bytes;
 use parking_lot::Mutex;
+use pitr_archive::verdict::Verdict;
 use pitr_format::digest::QuickDigest;
 use pitr_format::{Class, EncodedRange, Ts};
 
@@ -15,7 +16,6 @@ use crate::point::{PointPlan, plan_point};
 use crate::restore::{KnownFiles, MemoryLedger, SharedRestore, Versions};
 use crate::sst::{SstFactory, SstFile, Tables, visit_newest};
 use crate::target::{Target, TargetError, TargetRegion};
-use crate::verdict::Verdict;
 use crate::{Archive, Env, PlanError, Report, RestoreError, RestoreOptions};
 
 /// The size of the pairs that each partition holds in memory for a visitor.

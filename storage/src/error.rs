@@ -11,6 +11,7 @@ use crate::refusal::{self, ARCHIVED, RETAINED};
 
 /// Why a storage call failed, as far as a caller has to tell.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
 pub enum StorageErrorKind {
     /// No such object, or the archive's root does not exist.
     #[error("not found")]
@@ -175,7 +176,6 @@ impl StorageError {
     }
 
     /// Whether the object is there and in an archive tier, from which it has to be brought back before it can be read.
-    /// It has no kind of its own, because others match all of them.
     pub fn is_archived(&self) -> bool {
         self.detail.starts_with(ARCHIVED)
     }

@@ -55,7 +55,6 @@ pub trait Interceptor: Send + Sync {
 }
 
 #[async_trait]
-#[warn(clippy::missing_trait_methods)]
 impl<Wrapper: Interceptor> Storage for Wrapper {
     async fn put(&self, path: &str, data: Payload) -> Result<()> {
         let operation = Operation::Put(path, data.len());

@@ -45,7 +45,6 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 
-pub use cloud::CloudOptions;
 pub use error::{StorageError, StorageErrorKind, empty_if_oversized, if_exists};
 pub use keys::{ArchiveKeys, SharedKeys, WriteKeys};
 pub use location::{Location, backend_of_url, open_backend, open_existing_url, open_url};
@@ -78,11 +77,20 @@ pub struct ObjectVersion {
     pub version: Option<String>,
 }
 
+/// Implements [`Storage::folders`] with a listing of all objects, for a backend that has no cheaper way.
+pub async fn folders_by_listing(storage: &dyn Storage) -> Result<Vec<String>> {
+    let listed = storage.list("").await?;
+    let folder = |object: &ObjectInfo| Some(object.path.split_once('/')?.0.to_owned());
+    let mut folders: Vec<_> = listed.iter().filter_map(folder).collect();
+    folders.sort();
+    folders.dedup();
+    Ok(folders)
+}
+
 /// An archive's objects. All names are relative to its root; see the crate documentation for the
 /// promises that hold for every backend.
 ///
-/// A wrapper around another storage must also forward the methods that have a default, or it hides what the inner storage can do.
-/// `#[warn(clippy::missing_trait_methods)]` on the implementation finds those that it forgets.
+/// No method has a default, so that a wrapper cannot hide what the inner storage can do.
 #[async_trait]
 pub trait Storage: Send + Sync {
     /// Writes the object, replacing one of the same name. Durable when it returns `Ok`.
@@ -95,11 +103,8 @@ pub trait Storage: Send + Sync {
 
     /// Replaces the object if it holds exactly `expected`, else [`StorageErrorKind::AlreadyExists`] and it stays
     /// untouched: of several who try at once one succeeds. After an error that may have come behind the effect, read
-    /// it. An oversized object counts as empty. A backend without such an operation, as a directory, returns [`StorageError::no_replace`], which is the default.
-    async fn replace(&self, path: &str, expected: &[u8], data: Payload) -> Result<()> {
-        let _ = (expected, data);
-        Err(StorageError::no_replace(path, self.uri()))
-    }
+    /// it. An oversized object counts as empty. A backend without such an operation, as a directory, returns [`StorageError::no_replace`].
+    async fn replace(&self, path: &str, expected: &[u8], data: Payload) -> Result<()>;
 
     /// The whole object, unless it exceeds its [`size_limit`].
     async fn get(&self, path: &str) -> Result<Bytes>;
@@ -117,14 +122,7 @@ pub trait Storage: Send + Sync {
 
     /// The same listing with the version of each object, for readers that keep what they read. Costs no more than
     /// [`Storage::list`].
-    async fn list_versions(&self, prefix: &str) -> Result<Vec<ObjectVersion>> {
-        let listed = self.list(prefix).await?.into_iter();
-        let unknown = |object| ObjectVersion {
-            object,
-            version: None,
-        };
-        Ok(listed.map(unknown).collect())
-    }
+    async fn list_versions(&self, prefix: &str) -> Result<Vec<ObjectVersion>>;
 
     /// The first objects of [`Storage::list_versions`] whose names sort behind `after`, for readers that know what lies before. Fewer
     /// than `most` are all that there are; more may be returned than asked for. Names are compared byte by byte.
@@ -133,23 +131,11 @@ pub trait Storage: Send + Sync {
         prefix: &str,
         after: &str,
         most: usize,
-    ) -> Result<Vec<ObjectVersion>> {
-        let _ = most;
-        let mut listed = self.list_versions(prefix).await?;
-        listed.retain(|listed| listed.object.path.as_str() > after);
-        Ok(listed)
-    }
+    ) -> Result<Vec<ObjectVersion>>;
 
     /// Names of the folders directly below the root, for a root that holds several archives. Clouds answer without a listing of all
     /// objects.
-    async fn folders(&self) -> Result<Vec<String>> {
-        let listed = self.list("").await?;
-        let folder = |object: &ObjectInfo| Some(object.path.split_once('/')?.0.to_owned());
-        let mut folders: Vec<_> = listed.iter().filter_map(folder).collect();
-        folders.sort();
-        folders.dedup();
-        Ok(folders)
-    }
+    async fn folders(&self) -> Result<Vec<String>>;
 
     /// Removes the object; it is no error if it does not exist.
     async fn delete(&self, path: &str) -> Result<()>;
@@ -159,15 +145,10 @@ pub trait Storage: Send + Sync {
 
     /// Removes what writers left behind that died in the middle of a write, if not touched for
     /// `older_than`; returns how many. Backends that leave nothing behind have nothing to do.
-    async fn remove_leftovers(&self, older_than: Duration) -> Result<u64> {
-        let _ = older_than;
-        Ok(0)
-    }
+    async fn remove_leftovers(&self, older_than: Duration) -> Result<u64>;
 
     /// The keys that were given for the archive. The other methods always read and write the stored bytes.
-    fn keys(&self) -> Option<SharedKeys> {
-        None
-    }
+    fn keys(&self) -> Option<SharedKeys>;
 }
 
 #[cfg(doctest)]

@@ -25,7 +25,9 @@ use object_store::prefix::PrefixStore;
 use crate::durable_file::{DurableWriter, Existing, Requires};
 use crate::error::{Context, StorageError, StorageErrorKind};
 use crate::object_reader::{ObjectReader, is_listed};
-use crate::{ObjectInfo, ObjectVersion, Payload, Result, Storage, name};
+use crate::{
+    ObjectInfo, ObjectVersion, Payload, Result, SharedKeys, Storage, folders_by_listing, name,
+};
 
 /// A storage in a directory of this machine.
 pub(crate) struct LocalStorage {
@@ -171,6 +173,14 @@ impl Storage for LocalStorage {
         let context = self.objects.context("delete", "");
         self.blocking(context, move |_| remove_leftovers(&root, older_than))
             .await
+    }
+
+    async fn folders(&self) -> Result<Vec<String>> {
+        folders_by_listing(self).await
+    }
+
+    fn keys(&self) -> Option<SharedKeys> {
+        None
     }
 }
 

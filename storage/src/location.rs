@@ -14,7 +14,7 @@ use std::sync::Arc;
 use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_encode};
 use pitr_proto::backup::{Local, StorageBackend, storage_backend::Backend};
 
-use crate::cloud::{CloudAccess, CloudLocation, CloudOptions};
+use crate::cloud::{CloudAccess, CloudLocation};
 use crate::durable_file::Requires;
 use crate::error::{Context, StorageErrorKind};
 use crate::local::LocalStorage;
@@ -132,19 +132,6 @@ impl Location {
         scrub(text, &secrets)
     }
 
-    /// Opens it for reading and writing. A missing directory is no error: a write creates it.
-    /// `options` matter to clouds only.
-    pub fn open(&self, options: &CloudOptions) -> Result<SharedStorage> {
-        self.open_with(&options.clone().into(), Requires::Nothing)
-    }
-
-    /// Opens it for reading: a directory that does not exist is
-    /// [`StorageErrorKind::NotFound`], one that is none is [`StorageErrorKind::InvalidConfig`].
-    /// A cloud tells at the first call.
-    pub fn open_existing(&self, options: &CloudOptions) -> Result<SharedStorage> {
-        self.open_with(&options.clone().into(), Requires::Root)
-    }
-
     /// Opens it; a directory that is required is looked for at once, and again before each write. An archive is looked
     /// for before each write only, because a log that is opened reads it first.
     pub(crate) fn open_with(
@@ -166,19 +153,19 @@ impl Location {
     }
 }
 
-/// Opens the storage at a URL for reading and writing, see [`Location::open`].
+/// Opens the storage at a URL for reading and writing, see [`CloudAccess::open`].
 pub fn open_url(url: &str) -> Result<SharedStorage> {
-    Location::parse(url)?.open(&CloudOptions::default())
+    CloudAccess::default().open(&Location::parse(url)?)
 }
 
-/// Opens the storage at a URL for reading, see [`Location::open_existing`].
+/// Opens the storage at a URL for reading, see [`CloudAccess::open_existing`].
 pub fn open_existing_url(url: &str) -> Result<SharedStorage> {
-    Location::parse(url)?.open_existing(&CloudOptions::default())
+    CloudAccess::default().open_existing(&Location::parse(url)?)
 }
 
 /// Opens the storage of a task for reading and writing.
 pub fn open_backend(backend: &StorageBackend) -> Result<SharedStorage> {
-    Location::from_backend(backend)?.open(&CloudOptions::default())
+    CloudAccess::default().open(&Location::from_backend(backend)?)
 }
 
 /// The message that a task carries for the storage at a URL.

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::ops::Range;
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -12,7 +13,9 @@ use object_store::memory::InMemory;
 use object_store::{PutMode, PutPayload};
 
 use crate::object_reader::ObjectReader;
-use crate::{ObjectInfo, ObjectVersion, Payload, Result, Storage, name};
+use crate::{
+    ObjectInfo, ObjectVersion, Payload, Result, SharedKeys, Storage, folders_by_listing, name,
+};
 
 /// A storage that lives as long as the process (or its last handle, if it has no name).
 pub(crate) struct MemoryStorage {
@@ -104,5 +107,28 @@ impl Storage for MemoryStorage {
 
     fn uri(&self) -> String {
         self.objects.uri.clone()
+    }
+
+    async fn list_after(
+        &self,
+        prefix: &str,
+        after: &str,
+        _most: usize,
+    ) -> Result<Vec<ObjectVersion>> {
+        let mut listed = self.list_versions(prefix).await?;
+        listed.retain(|listed| listed.object.path.as_str() > after);
+        Ok(listed)
+    }
+
+    async fn folders(&self) -> Result<Vec<String>> {
+        folders_by_listing(self).await
+    }
+
+    async fn remove_leftovers(&self, _older_than: Duration) -> Result<u64> {
+        Ok(0)
+    }
+
+    fn keys(&self) -> Option<SharedKeys> {
+        None
     }
 }

@@ -8,6 +8,7 @@ use pitr_archive::open::{CHECKPOINT_TWIN_SUFFIX, truncated_to};
 use pitr_archive::plan::plan_with_scope;
 use pitr_archive::verdict::{Cause, Facts, Gap};
 use pitr_archive::{Archive, Damage, PlanError, Window, inventory};
+use pitr_failure::restore::plan_failure;
 use pitr_failure::{Code, Failure};
 use pitr_format::catalog::Catalog;
 use pitr_format::object_name::{COPY_CHECKPOINT_PREFIX, copy_checkpoint_path};
@@ -36,7 +37,7 @@ pub(crate) const CHECKPOINT_REMEDY: &str = "replace `v1/global_checkpoint/` ther
 pub(crate) async fn implausible_end(archive: &Archive) -> Result<Option<Gap>, Failure> {
     let mut facts = Facts::default();
     inventory::checkpoint::examine(archive, &mut facts).await?;
-    Ok(facts.gaps.first().cloned())
+    Ok(facts.gaps().first().cloned())
 }
 
 /// Copies the seals that the source names. Before the metas, because the source deletes merged ones after an hour.
@@ -168,9 +169,7 @@ pub(crate) async fn advance(
         let mut facts = Timeline::of(assumed).await?.inventory(None).await?.facts;
         facts.starts_empty = true;
 
-        facts
-            .gaps
-            .extend(holes.iter().map(|times| Gap::new(*times, Cause::Missing)));
+        facts.add_gaps(holes.iter().map(|times| Gap::new(*times, Cause::Missing)));
         let verdict = facts.judge(target);
         checkpoint = verdict
             .gaps()
@@ -231,6 +230,7 @@ async fn prove(
         match plan_with_scope(assumed, &window, Some(&transfer.options.temp_dir)).await {
             Ok((_, planned)) => scope = planned,
             Err(PlanError::Storage(error)) => return Err(error.into()),
+            Err(error @ PlanError::TempDir { .. }) => return Err(plan_failure(error)),
             // The proof of the whole log says which times are concerned.
             Err(_) => {}
         }

@@ -21,7 +21,7 @@ pub struct DamageReport {
 }
 
 impl From<Damage> for DamageReport {
-    fn from(Damage { object, what }: Damage) -> Self {
+    fn from(Damage { object, what, .. }: Damage) -> Self {
         DamageReport { object, what }
     }
 }

@@ -21,6 +21,9 @@ pub fn plan_failure(error: PlanError) -> Failure {
         PlanError::Damage(_) => Code::ArchiveDamaged,
         PlanError::Storage(error) => code_of_storage(error),
         PlanError::TooLittleMemory { .. } => Code::TooLittleMemory,
+        PlanError::TempDir { .. } => Code::BadTempDir,
+        PlanError::Gap { .. } => Code::ArchiveIncomplete,
+        other => code_of(other.class()),
     };
     let failure = Failure::from_error(code, &error).effect("nothing was written");
     match error {
@@ -41,11 +44,9 @@ pub fn plan_failure(error: PlanError) -> Failure {
                 advice!["try again after the first flush; ", command!["log status", Cluster], " shows the progress. If this is a copy of an archive, also copy `v1/global_checkpoint/`"],
             )
         }
-        // The planner reports its temporary files as a storage without a URL.
-        PlanError::Storage(error) if error.action == "write" && !error.uri.contains("://") => {
-            let what = format!("cannot write a temporary file: {}", error.detail);
-            Failure::new(Code::BadTempDir, what)
-                .at(error.path)
+        PlanError::TempDir { path, source } => {
+            Failure::new(code, format!("cannot write a temporary file: {source}"))
+                .at(path.display().to_string())
                 .effect("nothing was written")
                 .action("set `--temp-dir` to a writable directory with enough free space")
         }
@@ -137,8 +138,8 @@ fn partial(failure: Failure, touched: bool, written: u64) -> Failure {
 mod tests {
     use std::io;
 
+    use pitr_archive::merge::SortError;
     use pitr_restore_worker::cut::CutError;
-    use pitr_restore_worker::merge::SortError;
     use pitr_restore_worker::sst::SstError;
 
     use super::*;
@@ -197,13 +198,10 @@ mod tests {
 
     #[test]
     fn a_read_only_temporary_directory_is_not_a_wrong_storage_url() {
-        let failure = plan_failure(PlanError::Storage(pitr_storage::StorageError {
-            kind: pitr_storage::StorageErrorKind::InvalidConfig,
-            action: "write",
-            path: "/tmp/x".to_owned(),
-            uri: "the directory for temporary files".to_owned(),
-            detail: "Read-only file system".to_owned(),
-        }));
+        let failure = plan_failure(PlanError::TempDir {
+            path: "/tmp/x".into(),
+            source: io::Error::other("Read-only file system"),
+        });
         assert_eq!(failure.code, Code::BadTempDir);
         assert!(failure.action.contains("`--temp-dir`"), "{failure}");
         assert!(failure.what.contains("Read-only"), "{failure}");

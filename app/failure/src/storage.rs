@@ -31,6 +31,7 @@ pub fn code_of_storage(error: &StorageError) -> Code {
         StorageErrorKind::InvalidPath => Code::Internal,
         StorageErrorKind::NoSpace => Code::StorageFull,
         StorageErrorKind::Transient => Code::StorageUnreachable,
+        _ => code_of(error.class()),
     }
 }
 
@@ -85,6 +86,7 @@ impl From<ArchiveError> for Failure {
             ArchiveError::Damage(damage) if damage.is_newer() => Code::NewerArchive,
             ArchiveError::Damage(_) => Code::ArchiveDamaged,
             ArchiveError::Storage(error) => code_of_storage(error),
+            other => code_of(other.class()),
         };
         Failure::from_error(code, &error)
     }
@@ -94,7 +96,7 @@ impl From<VerifyError> for Failure {
     fn from(error: VerifyError) -> Self {
         match error {
             VerifyError::Storage(error) => error.into(),
-            VerifyError::Worker(_) => Failure::from_error(Code::Internal, &error),
+            _ => Failure::from_error(Code::Internal, &error),
         }
     }
 }

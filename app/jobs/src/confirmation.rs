@@ -63,7 +63,7 @@ impl Confirmation {
     /// Returns the failure that reports an overdue confirmation, with the newest gap as its cause.
     pub async fn failure(&self, timeline: &Timeline) -> Result<Failure, Failure> {
         let facts = timeline.inventory(None).await?.facts;
-        let gaps = facts.gaps.iter().filter(|gap| gap.up_to > self.confirmed);
+        let gaps = facts.gaps().iter().filter(|gap| gap.up_to > self.confirmed);
         let cause = match gaps.max_by_key(|gap| gap.after) {
             Some(gap) => doubts::describe(gap),
             None => {

@@ -33,7 +33,7 @@ pub(crate) async fn divide(host: &impl Host, at: Ts) -> Result<Option<Division>,
         let is_usable = present.grade < Grade::Inexact
             || index_builds::are_only_defect(&facts, timeline.archive().catalog());
         let Some(origin) = present
-            .origin
+            .origin()
             .filter(|_| is_usable && Some(at) <= facts.log_end)
         else {
             return Ok(None);

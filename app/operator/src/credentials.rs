@@ -143,7 +143,6 @@ mod tests {
     fn each_secret_gives_its_own_keys() {
         let key = |access: &CloudAccess| {
             access
-                .options
                 .s3_access_key
                 .clone()
                 .map(|key| key.reveal().to_owned())

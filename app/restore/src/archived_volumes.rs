@@ -8,6 +8,8 @@ use std::path::Path;
 use std::sync::Arc;
 
 use futures::{StreamExt, TryStreamExt};
+use pitr_archive::fetch::FetchError;
+use pitr_archive::plan::{Read, Slice};
 use pitr_archive::records::{self, ReadError};
 use pitr_failure::restore::{plan_failure, restore_failure};
 use pitr_failure::{Code, Failure};
@@ -15,10 +17,8 @@ use pitr_format::record::RecordIter;
 use pitr_format::{Cf, Ts};
 use pitr_foundation::{juicefs, ranges, time};
 use pitr_restore_worker::base::Base;
-use pitr_restore_worker::fetch::FetchError;
-use pitr_restore_worker::plan::{Read, Slice};
 use pitr_restore_worker::{
-    Damage, Env, Plan, Progress, RestoreError, RestoreOptions, Window, restore_onto,
+    Damage, Env, Plan, Progress, RestoreError, RestoreOptions, RestoreSource, Window, restore,
 };
 use pitr_timeline::base;
 use pitr_timeline::no_target::NoTarget;
@@ -210,7 +210,11 @@ async fn read_snapshot(
     let plan = Plan::of_snapshot(base.storage.uri(), base.ts, env);
     let options = RestoreOptions::rocks(temp_dir, env.clone());
     let storage = base.storage.clone();
-    let read = restore_onto(Some(base), &plan, storage, &NoTarget, options, progress).await;
+    let source = RestoreSource {
+        base: Some(base),
+        plan: &plan,
+    };
+    let read = restore(source, storage, &NoTarget, options, progress).await;
     read.map(drop)
         .map_err(|error| restore_failure(&error, false, 0))
 }

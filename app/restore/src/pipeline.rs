@@ -52,6 +52,7 @@ pub struct Job {
 }
 
 /// What is restored.
+#[allow(clippy::large_enum_variant, reason = "there is one for each restore")]
 pub enum Source {
     /// A log up to a moment, or one volume of it.
     Log(Box<LogSource>),

@@ -193,7 +193,7 @@ pub(crate) fn snapshot_of(state: &CheckedState) -> Ts {
 
 /// See [`Position::based_on`].
 pub(crate) fn based_on(state: &CheckedState) -> Option<u64> {
-    let based_on = state.trust(Purpose::Standby).origin?.based_on;
+    let based_on = state.trust(Purpose::Standby).origin()?.based_on;
     (based_on < snapshot_of(state)).then(|| based_on.get())
 }
 

@@ -70,7 +70,7 @@ impl Judgement {
                 .warnings
                 .retain(|it| !it.starts_with(ROWS_MAY_BE_WRONG));
         }
-        let warning = describe_index_ingests(&state.trust(Purpose::Keys).findings, index_builds);
+        let warning = describe_index_ingests(state.trust(Purpose::Keys).findings(), index_builds);
         judgement.warnings.extend(warning);
         judgement
     }
@@ -159,7 +159,7 @@ mod tests {
 
     fn judge_rows(gaps: Vec<Gap>, at_ms: u64, index_builds: Vec<Period>) -> Trust {
         let mut facts = verdict::Facts::of_log(Ts::ZERO, Some(Ts::MAX), true);
-        facts.gaps = gaps;
+        facts.add_gaps(gaps);
         let verdict = facts
             .for_purpose(Purpose::Rows(index_builds))
             .judge(Ts::compose(at_ms, 0));

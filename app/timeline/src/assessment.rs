@@ -3,7 +3,7 @@
 use pitr_archive::coverage::{self, ProofScope};
 use pitr_archive::inventory::{Inventory, LastCheck, gaps, lost_metas, tail};
 use pitr_archive::snapshots::Snapshot;
-use pitr_archive::verdict::{Cause, Gap, Grade, Judgement, Origin};
+use pitr_archive::verdict::{self, Cause, Gap, Grade, Origin};
 use pitr_failure::{Advice, Code, Exit, Failure};
 use pitr_format::{EncodedRange, Ts};
 use pitr_foundation::ranges::RawRange;
@@ -36,7 +36,7 @@ pub struct Assessment {
     /// The long-term states that are missing or damaged. Only [`find_gaps`] checks that.
     pub damaged_states: Vec<String>,
     /// The verdict on a time that the user has specified.
-    requested: Option<Judgement>,
+    requested: Option<verdict::Verdict>,
 }
 
 /// What is known of the bytes of records and snapshots.
@@ -86,7 +86,7 @@ pub async fn assess(
         .origins()
         .next()
         .unwrap_or(Origin::state(facts.log_start));
-    let origins = [first, facts.judge(until).origin.unwrap_or(first)];
+    let origins = [first, facts.judge(until).origin().unwrap_or(first)];
     let strays = lost_metas::add(archive, &proof, facts, first).await?;
     let mut completeness = Completeness::of(archive, proof, strays, facts, origins).await?;
     let log = completeness.verdict();
@@ -120,7 +120,7 @@ impl Assessment {
         Trust::of(verdict, Some(timeline.archive()), consent)
     }
 
-    fn verdict(&self) -> Option<Judgement> {
+    fn verdict(&self) -> Option<verdict::Verdict> {
         if self.requested.is_some() {
             return self.requested.clone();
         }
@@ -138,7 +138,7 @@ impl Assessment {
     /// The changes that bypassed the log before the assessed time, or that affect a restore to it.
     pub fn unlogged_changes(&self) -> impl Iterator<Item = &Gap> {
         let log = &self.completeness;
-        let recorded = self.archive.inventory.facts.gaps.iter();
+        let recorded = self.archive.inventory.facts.gaps().iter();
         let earlier = recorded.filter(|gap| {
             gap.after < log.needed_after() && log.findings.gaps().all(|found| found != *gap)
         });
@@ -172,7 +172,7 @@ impl Assessment {
         }
         let times = |gap: &Gap| (gap.after.get(), gap.up_to.get());
         let corrupt = facts
-            .gaps
+            .gaps()
             .iter()
             .filter(|gap| gap.cause == Cause::Corrupt)
             .map(times);
@@ -194,7 +194,7 @@ impl Assessment {
             u64::MAX
         };
         let unproven = facts
-            .gaps
+            .gaps()
             .iter()
             .filter(|gap| gap.cause.is_lack_of_proof())
             // The catalog has these, and may withdraw them.

@@ -106,7 +106,8 @@ pub fn refuse_fewer_keys(
 
 /// Opens a snapshot of an archive for reading its files. Fails if the list of its files is not the one that the catalog knows.
 pub async fn open_in(archive: &Archive, folder: &str) -> Result<Base, Failure> {
-    let opened = Base::open(archive, folder, Tables::rocks()).await;
+    let snapshot = Snapshot::of_catalog(archive, Ts::ZERO, folder);
+    let opened = Base::open(archive.storage(), &snapshot, Tables::rocks()).await;
     opened.map_err(|error| list_failure(error, archive.storage(), folder))
 }
 

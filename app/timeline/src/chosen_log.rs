@@ -3,7 +3,7 @@
 use futures::future::OptionFuture;
 use pitr_archive::inventory::{checkpoint, tail};
 use pitr_archive::plan::{JudgedPlan, PlanError, WorkFiles};
-use pitr_archive::verdict::{Cause, Gap, Grade, Judgement};
+use pitr_archive::verdict::{Cause, Gap, Grade, Verdict};
 use pitr_archive::{Archive, Damage};
 use pitr_failure::restore::plan_failure;
 use pitr_failure::{Code, Failure, advice, command};
@@ -83,7 +83,7 @@ impl ChosenLog {
     }
 
     /// The verdict by what earlier checks have recorded.
-    fn verdict(&self) -> Judgement {
+    fn verdict(&self) -> Verdict {
         (self.origin.facts).judge_from(self.origin.begin, self.window.restored)
     }
 
@@ -162,7 +162,7 @@ impl ChosenLog {
             _ => base.as_ref().map(|base| base.ts),
         };
         let doubt = policy.snapshot_doubt.clone().map(Cause::DoubtfulSnapshot);
-        start.facts.gaps.extend(doubt.map(Gap::always));
+        start.facts.add_gaps(doubt.map(Gap::always));
         start.facts.accepts_range_deletes = policy.accept_destroyed;
         // The records of a volume are read under its new name, but the verdict covers only its old keys.
         start.facts.has_r_keys =
@@ -325,8 +325,7 @@ impl ChosenLog {
         let times = (self.origin.begin.at, self.window.restored);
         self.origin
             .facts
-            .gaps
-            .extend(doubt.is_some().then(|| Gap::new(times, Cause::Unsealed)));
+            .add_gaps(doubt.is_some().then(|| Gap::new(times, Cause::Unsealed)));
 
         self.origin
             .warnings

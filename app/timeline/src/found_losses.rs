@@ -3,7 +3,7 @@
 use pitr_archive::Damage;
 use pitr_archive::inventory::gaps::{last_dependent_commit, oldest_record, unaffected_until};
 use pitr_archive::open::MetaNames;
-use pitr_archive::verdict::Judgement;
+use pitr_archive::verdict::Verdict;
 use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
 use pitr_format::catalog::DamagedObject;
@@ -70,7 +70,7 @@ impl Timeline {
     }
 
     /// Records the times for which the proof of a restore to `until` lacks metadata.
-    pub(super) async fn record_gaps(&self, verdict: &Judgement, until: Ts, failure: &Failure) {
+    pub(super) async fn record_gaps(&self, verdict: &Verdict, until: Ts, failure: &Failure) {
         let losses = verdict.gaps().filter(|gap| gap.cause.is_loss());
         let holes: Vec<_> = losses
             .map(|gap| (gap.after, gap.up_to.min(until)))

@@ -121,7 +121,7 @@ async fn require_restorable(archive: &Archive, at: Ts) -> Result<Option<String>,
     let needs_external =
         !facts.starts_empty && archive.catalog().snapshots.is_empty() && facts.snapshots.is_empty();
     facts.starts_empty |= needs_external;
-    match facts.judge(at).findings.first() {
+    match facts.judge(at).findings().first() {
         Some((Grade::Refused, gap)) => {
             let code = match gap.cause {
                 Cause::OutsideLog | Cause::NoSnapshot => Code::OutsideWindow,

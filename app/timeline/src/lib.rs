@@ -214,7 +214,7 @@ impl Timeline {
 
     /// Opens a snapshot of the archive for reading its files.
     pub async fn open_snapshot(&self, snapshot: &Snapshot) -> Result<Base, Failure> {
-        let opened = Base::of_snapshot(self.storage(), snapshot, self.tables.clone()).await;
+        let opened = Base::open(self.storage(), snapshot, self.tables.clone()).await;
         opened.map_err(|error| base::unreadable(error, self.storage(), snapshot))
     }
 

@@ -25,7 +25,7 @@ pub async fn repair(archive: &Archive) -> Result<Vec<String>, Failure> {
         pitr_archive::catalog::read(storage.as_ref(), archive.env().clock.as_ref()).await?;
     let mut warnings = rewrite_objects(archive).await?;
     let reconciled = reconcile(archive).await;
-    if let Some(Damage { object, what }) = stored.bad_copy {
+    if let Some(Damage { object, what, .. }) = stored.bad_copy {
         let outcome = outcome(reconciled.is_ok());
         warnings.push(format!(
             "{object}: {what}. The other copy of the catalog is intact; {outcome}"

@@ -11,7 +11,7 @@
 use std::ops::Deref;
 
 use pitr_archive::Archive;
-use pitr_archive::verdict::{Cause, Gap, Grade, Judgement};
+use pitr_archive::verdict::{Cause, Gap, Grade, Verdict};
 use pitr_failure::{Code, Exit, Failure, advice, command};
 use pitr_format::Ts;
 use pitr_format::catalog::UnloggedKind;
@@ -39,7 +39,7 @@ impl Consent {
 
 /// The verdict on some data, with the failures that report it.
 pub struct Trust {
-    verdict: Judgement,
+    verdict: Verdict,
     consent: Consent,
     /// What is known to be wrong.
     loss: Option<Failure>,
@@ -48,9 +48,9 @@ pub struct Trust {
 }
 
 impl Deref for Trust {
-    type Target = Judgement;
+    type Target = Verdict;
 
-    fn deref(&self) -> &Judgement {
+    fn deref(&self) -> &Verdict {
         &self.verdict
     }
 }
@@ -58,10 +58,10 @@ impl Deref for Trust {
 impl Trust {
     /// Applies the rule to a verdict that is not refused; a snapshot that belongs to no log has no `archive`. Readers use
     /// [`CheckedState::trust`](crate::CheckedState::trust).
-    pub fn of(verdict: Judgement, archive: Option<&Archive>, consent: Consent) -> Self {
+    pub fn of(verdict: Verdict, archive: Option<&Archive>, consent: Consent) -> Self {
         let uri = archive.map_or("", |archive| &archive.info.uri);
         let doubt = verdict
-            .findings
+            .findings()
             .iter()
             .find(|(grade, gap)| *grade == Grade::Unproven && !consent.covers_unproven(gap))
             .map(|(_, gap)| unproven(gap, archive).at(uri));
@@ -112,7 +112,7 @@ impl Trust {
         let is_accepted_gap = |(grade, gap): &(Grade, Gap)| {
             *grade == Grade::Refused || matches!(gap.cause, Cause::DoubtfulSnapshot(_))
         };
-        let has_accepted_gaps = self.consent.gaps && self.findings.iter().any(is_accepted_gap);
+        let has_accepted_gaps = self.consent.gaps && self.findings().iter().any(is_accepted_gap);
         if self.consent.doubts || has_accepted_gaps {
             return Ok(());
         }
@@ -144,7 +144,7 @@ impl Trust {
     }
 }
 
-fn known_loss(verdict: &Judgement, ddl: Option<&DdlReport>) -> Option<Failure> {
+fn known_loss(verdict: &Verdict, ddl: Option<&DdlReport>) -> Option<Failure> {
     // The remedies for these two are sufficient only if nothing else is wrong.
     let is_of_ddl = |gap: &Gap| ddl.is_some_and(|ddl| ddl.explains(gap));
     let rank = |gap: &&Gap| (is_of_ddl(gap), matches!(gap.cause, Cause::LostMeta(_)));

@@ -139,7 +139,7 @@ impl Inventory {
                 )
                 && self
                     .facts
-                    .from_origin(snapshot.origin(archive), snapshot.at)
+                    .judge_from(snapshot.origin(archive), snapshot.at)
                     .grade
                     < Grade::Refused
         };
@@ -149,8 +149,8 @@ impl Inventory {
         let mut facts = self.facts.clone();
         facts.supersede_proofs(Ts::MAX);
         let best = facts
-            .at(time)
-            .origin
+            .judge(time)
+            .origin()
             .map_or(newest, |origin| self.snapshot_of(origin));
         let snapshot = candidates
             .clone()

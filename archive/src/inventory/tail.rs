@@ -66,13 +66,13 @@ fn start_of_tail(archive: &Archive, facts: &Facts, latest: Ts) -> Option<Ts> {
         Cause::Unmonitored(_) => gap.up_to == Ts::MAX,
         _ => false,
     };
-    let verdict = facts.at(latest);
+    let verdict = facts.judge(latest);
     if !verdict.gaps().all(is_of_tail) {
         return None;
     }
     let first_doubt = verdict.gaps().map(|gap| gap.after).min()?;
-    let proven = first_doubt.max(verdict.origin?.at);
-    (facts.log_start < first_doubt && facts.at(proven).grade == Grade::Exact).then_some(proven)
+    let proven = first_doubt.max(verdict.origin()?.at);
+    (facts.log_start < first_doubt && facts.judge(proven).grade == Grade::Exact).then_some(proven)
 }
 
 /// Returns how often the store with the most flushes has flushed after `time`.

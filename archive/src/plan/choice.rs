@@ -1,13 +1,12 @@
 //! The choice of slices, meta by meta; what it keeps of them is a [`SliceList`].
 
-use std::io::ErrorKind;
+use std::io;
 use std::sync::Arc;
 
 use pitr_format::object_name::MetaName;
 use pitr_format::sorted_part::SortedPartName;
 use pitr_format::{Cf, EncodedRange, Ts};
 use pitr_proto::backup::{DataFileInfo, FileType};
-use pitr_storage::{StorageError, StorageErrorKind};
 
 use super::error::PlanError;
 use super::model::{Plan, Skipped, Window};
@@ -147,16 +146,10 @@ impl Choice {
 /// The directory for slices without room in memory failed.
 pub(super) fn failed(error: &SortError) -> PlanError {
     let SortError::Run { path, source, .. } = error;
-    PlanError::Storage(StorageError {
-        kind: match source.kind() {
-            ErrorKind::StorageFull | ErrorKind::QuotaExceeded => StorageErrorKind::NoSpace,
-            _ => StorageErrorKind::InvalidConfig,
-        },
-        action: "write",
-        path: path.display().to_string(),
-        uri: "the directory for temporary files".to_owned(),
-        detail: source.to_string(),
-    })
+    PlanError::TempDir {
+        path: path.clone(),
+        source: io::Error::new(source.kind(), source.to_string()),
+    }
 }
 
 fn overlaps(info: &DataFileInfo, ranges: &[EncodedRange]) -> bool {

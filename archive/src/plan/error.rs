@@ -1,13 +1,18 @@
 //! The reasons for which a restore cannot be planned.
 
+use std::io;
+use std::path::PathBuf;
+
 use pitr_format::{Class, Ts};
 use pitr_storage::StorageError;
 
 use crate::damage::Damage;
 use crate::error::ArchiveError;
+use crate::verdict::Gap;
 
 /// Why this archive or this window cannot be restored.
 #[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum PlanError {
     /// `backupmeta` is missing.
     #[error(
@@ -56,12 +61,33 @@ pub enum PlanError {
         /// What is not supported.
         what: &'static str,
     },
+    /// The archive lacks changes that the restore needs.
+    #[error(
+        "archive {uri} cannot restore this time exactly: {gap}; choose another time, which `tikv-pitr gaps -s URL` shows, or recover \
+         lost objects with `tikv-pitr archive repair -s URL --from COPY`"
+    )]
+    Gap {
+        /// The archive.
+        uri: String,
+        /// What is missing.
+        gap: Box<Gap>,
+    },
     /// Metadata is damaged.
     #[error(transparent)]
     Damage(#[from] Damage),
     /// The storage failed.
     #[error(transparent)]
     Storage(#[from] StorageError),
+    /// The slices that have no room in memory cannot be written to the temporary directory.
+    #[error(
+        "cannot write the temporary file {path}: {source}; choose a writable directory with enough free space"
+    )]
+    TempDir {
+        /// The file.
+        path: PathBuf,
+        /// The system's answer.
+        source: io::Error,
+    },
     /// The chosen slices are more than the memory budget can hold.
     #[error(
         "the slices to be read do not fit into {most} bytes, a quarter of a memory budget of \

@@ -9,7 +9,7 @@ use super::unproven::{plan_with_scope, readable};
 use crate::coverage::{self, ProofScope};
 use crate::inventory::{gaps, lost_metas};
 use crate::open::Archive;
-use crate::verdict::{Facts, Grade, Origin, Verdict};
+use crate::verdict::{Cause, Facts, Grade, Origin, Verdict};
 
 /// A plan with the proof of exactly the metas that it has read.
 #[non_exhaustive]
@@ -63,7 +63,7 @@ impl JudgedPlan {
         limits: KeyIndexLimits,
     ) -> Option<Self> {
         // Only a full proof shows whether a recorded loss was repaired.
-        let has_loss = facts.from_origin(origin, window.restored).grade == Grade::Refused;
+        let has_loss = facts.judge_from(origin, window.restored).grade == Grade::Refused;
         if has_loss || origin.at == window.restored {
             return None;
         }
@@ -100,7 +100,7 @@ impl JudgedPlan {
             Box::pin(lost_metas::add(archive, &proof, &mut facts, origin)).await?;
         Ok(JudgedPlan {
             logs_without_meta,
-            verdict: facts.from_origin(origin, plan.restored),
+            verdict: facts.judge_from(origin, plan.restored),
             plan,
             proof,
             facts,
@@ -109,10 +109,16 @@ impl JudgedPlan {
 
     /// Fails if the result would be wrong.
     pub fn refuse_gaps(self) -> Result<Self, PlanError> {
-        match self.verdict.findings.first() {
-            Some((Grade::Inexact | Grade::Refused, gap)) => Err(gap.to_damage().into()),
-            _ => Ok(self),
-        }
+        let Some((Grade::Inexact | Grade::Refused, gap)) = self.verdict.findings().first() else {
+            return Ok(self);
+        };
+        Err(match &gap.cause {
+            Cause::Damaged(damage) => damage.clone().into(),
+            _ => PlanError::Gap {
+                uri: self.plan.uri.clone(),
+                gap: Box::new(gap.clone()),
+            },
+        })
     }
 }
 

@@ -11,7 +11,7 @@
 //! `passes` reads the metas: only those since the start of the window where their chain allows it, and from their
 //! [index](crate::meta_index) where that has them. Where a [sorted part](crate::sorted) has the records of some of them, its slices are chosen instead of theirs. What another tool
 //! took out of the log is in [tables](crate::compacted), which are chosen as if they were slices. Of each meta, only
-//! the chosen slices stay, in a quarter of the memory budget at most. With a directory ([`plan_in`]), the others wait there; without
+//! the chosen slices stay, in a quarter of the memory budget at most. With a directory ([`WorkFiles`]), the others wait there; without
 //! one, a longer log is refused.
 
 mod by_keys;
@@ -22,8 +22,6 @@ mod meta_reader;
 mod model;
 mod passes;
 mod unproven;
-
-use std::path::Path;
 
 use crate::inventory::gaps;
 use crate::open::Archive;
@@ -36,33 +34,11 @@ pub use model::{Plan, Skipped, Window};
 pub use unproven::{plan_with_scope, readable};
 
 /// Reads the metas and chooses the slices of `window`, or says why there can be no restore. A gap in the window, or a change that
-/// bypassed the log, is [`PlanError::Damage`]; use [`JudgedPlan`] to accept that.
+/// bypassed the log, is [`PlanError::Gap`]. The slices have to fit into a quarter of the memory budget.
 pub async fn plan(archive: &Archive, window: &Window) -> Result<Plan, PlanError> {
-    plan_log(archive, window, None).await
-}
-
-/// [`plan`] of a log that may be long: slices that have no room in memory wait in `temp_dir` while there is a plan.
-pub async fn plan_in(
-    archive: &Archive,
-    window: &Window,
-    temp_dir: &Path,
-) -> Result<Plan, PlanError> {
-    plan_log(archive, window, Some(temp_dir)).await
-}
-
-/// Plans a window of the log alone, and refuses gaps.
-async fn plan_log(
-    archive: &Archive,
-    window: &Window,
-    temp_dir: Option<&Path>,
-) -> Result<Plan, PlanError> {
     let facts = gaps::of_catalog(archive, window.ranges.clone());
     let origin = Origin::state(window.start.unwrap_or(facts.log_start));
-    let files = WorkFiles {
-        temp_dir,
-        proof_cache: None,
-    };
-    let judged = JudgedPlan::new(archive, window, facts, origin, files)
+    let judged = JudgedPlan::new(archive, window, facts, origin, WorkFiles::default())
         .await?
         .refuse_gaps()?;
     if let Some(gap) = judged.verdict.gaps().next() {

@@ -26,8 +26,8 @@ pub struct Facts {
     pub starts_empty: bool,
     /// The intact snapshots, in ascending order.
     pub snapshots: Vec<Origin>,
-    /// The gaps, in any order.
-    pub gaps: Vec<Gap>,
+    /// Other crates can only add to them, so that no reader can make a gap disappear.
+    pub(crate) gaps: Vec<Gap>,
     /// Whether the notes of restores and other tools were read, and there are none.
     pub(crate) has_no_notes: bool,
     /// Those of the gaps whose changes were never logged. No proof ends them, because TiKV's own log looks complete without them.
@@ -45,16 +45,13 @@ pub struct Facts {
     pub(super) purpose: Purpose,
 }
 
-/// The answer for one point in time.
+/// The answer for one point in time. For another answer, add facts or choose another [purpose](Facts::for_purpose), and ask again.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Verdict {
     /// The worst of the findings.
     pub grade: Grade,
-    /// With what the restore begins; `None` if it needs a snapshot and there is none.
-    pub origin: Option<Origin>,
-    /// The gaps that affect the restore: the worst first, and the earliest among equals.
-    pub findings: Vec<(Grade, Gap)>,
+    origin: Option<Origin>,
+    findings: Vec<(Grade, Gap)>,
 }
 
 impl Verdict {
@@ -66,6 +63,16 @@ impl Verdict {
             origin,
             findings,
         }
+    }
+
+    /// Returns with what the restore begins; `None` if it needs a snapshot and there is none.
+    pub fn origin(&self) -> Option<Origin> {
+        self.origin
+    }
+
+    /// Returns the gaps that affect the restore with their grades: the worst first, and the earliest among equals.
+    pub fn findings(&self) -> &[(Grade, Gap)] {
+        &self.findings
     }
 
     /// Returns the gaps that affect the restore, the decisive one first.
@@ -108,6 +115,16 @@ impl Facts {
         }
     }
 
+    /// Returns the gaps, in any order.
+    pub fn gaps(&self) -> &[Gap] {
+        &self.gaps
+    }
+
+    /// Adds gaps that a reader has found itself.
+    pub fn add_gaps(&mut self, gaps: impl IntoIterator<Item = Gap>) {
+        self.gaps.extend(gaps);
+    }
+
     /// Restricts all answers to some keys.
     pub fn for_keys(self, keys: Vec<EncodedRange>) -> Self {
         Facts { keys, ..self }
@@ -142,7 +159,7 @@ impl Facts {
     }
 
     /// Judges a restore to `time`. It begins with the origin that gives the best result, and with the newest among equals.
-    pub fn at(&self, time: Ts) -> Verdict {
+    pub fn judge(&self, time: Ts) -> Verdict {
         let mut verdict = self.assuming_log_until(time);
         let is_snapshot = verdict
             .origin
@@ -156,7 +173,7 @@ impl Facts {
     }
 
     /// Judges a restore from a given origin, without checking the bounds of the log.
-    pub fn from_origin(&self, origin: Origin, time: Ts) -> Verdict {
+    pub fn judge_from(&self, origin: Origin, time: Ts) -> Verdict {
         let mut findings: Vec<_> = self
             .effects(origin, time)
             .map(|(grade, gap)| (grade, gap.clone()))
@@ -172,7 +189,7 @@ impl Facts {
     }
 
     /// Judges a restore of what the cluster commits from now on, once the log has it.
-    pub fn present(&self) -> Verdict {
+    pub fn judge_present(&self) -> Verdict {
         self.assuming_log_until(Ts::MAX)
     }
 
@@ -223,7 +240,7 @@ impl Facts {
             .collect();
         let mut periods: Vec<Period> = Vec::new();
         for (&from, next) in boundaries.iter().zip(boundaries.iter().skip(1)) {
-            let (verdict, to) = (self.at(from), next.prev());
+            let (verdict, to) = (self.judge(from), next.prev());
             match periods.last_mut() {
                 _ if verdict.grade == Grade::Refused => {}
                 Some(last) if last.grade == verdict.grade && last.to.next() == from => last.to = to,
@@ -240,7 +257,7 @@ impl Facts {
 
     /// Returns the grade of the [present](Facts::present) if it is not exact, and a new snapshot of the cluster would improve it.
     pub fn needs_snapshot(&self) -> Option<Grade> {
-        let present = self.present();
+        let present = self.judge_present();
         let would_help = present.gaps().all(|gap| {
             gap.up_to != Ts::MAX || gap.cause == Cause::NoSnapshot || gap.cause.is_lack_of_proof()
         });
@@ -255,7 +272,7 @@ impl Facts {
     /// Returns since when the oldest doubt about the [present](Facts::present) has been waiting for a snapshot or a seal. `None` if there
     /// is no doubt, or if one persists until its cause is removed.
     pub fn doubt_awaits_proof_since(&self) -> Option<Ts> {
-        let present = self.present();
+        let present = self.judge_present();
         let waits_since = |gap: &Gap| {
             let awaits_seal = gap.cause == Cause::Unsealed;
             self.end_of_doubt(gap).or(awaits_seal.then_some(gap.after))
@@ -335,7 +352,7 @@ impl Facts {
             }
         }
         match best {
-            Some((_, origin)) => self.from_origin(origin, time),
+            Some((_, origin)) => self.judge_from(origin, time),
             None => Verdict::new(
                 None,
                 vec![(

@@ -4,7 +4,6 @@ use std::fmt;
 
 use pitr_format::catalog::{UnloggedChange, UnloggedKind};
 use pitr_format::finding::{Finding, FindingKind};
-use pitr_format::object_name::{CHECKPOINT_DIR, META_DIR};
 use pitr_format::{EncodedRange, Ts, r_keys};
 
 use crate::damage::Damage;
@@ -274,15 +273,6 @@ impl Gap {
     pub fn is_ingest_of(&self, jobs: &[(Ts, Ts)]) -> bool {
         let overlaps = |(start, end): &(Ts, Ts)| *start <= self.up_to && self.after <= *end;
         self.cause.is_unlogged(UnloggedKind::Ingest) && jobs.iter().any(overlaps)
-    }
-
-    /// Released error types have no variant for a gap.
-    pub(crate) fn to_damage(&self) -> Damage {
-        match &self.cause {
-            Cause::Damaged(damage) => damage.clone(),
-            Cause::NoCheckpoint | Cause::ImplausibleCheckpoint => Damage::new(CHECKPOINT_DIR, self),
-            _ => Damage::new(META_DIR, self),
-        }
     }
 
     /// Returns the times at which its [effect](Gap::effect) can change, apart from the one after the origin.

@@ -85,7 +85,7 @@ impl Facts {
     /// the state was read back, so objects that the log has lost since then do not affect it.
     pub(crate) fn pass_on(&self, origin: Origin, at: Ts, known: &mut Vec<Inherited>) {
         let stored = known.len();
-        for (grade, gap) in &self.from_origin(origin, at).findings {
+        for (grade, gap) in self.judge_from(origin, at).findings() {
             let new = Inherited::new(*grade, gap);
             // A migrated difference may have lost the keys that the state still has.
             let has_keys = gap.cause.change().is_some()

@@ -12,7 +12,6 @@
 mod facts;
 mod gap;
 mod inherited;
-mod judgement;
 mod purpose;
 #[cfg(test)]
 mod tests;
@@ -22,5 +21,4 @@ pub use gap::{Cause, Gap, Grade, Origin};
 
 #[doc(hidden)]
 pub use inherited::Inherited;
-pub use judgement::Judgement;
 pub use purpose::Purpose;

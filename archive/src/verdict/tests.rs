@@ -114,7 +114,11 @@ fn each_cause_affects_the_times_that_depend_on_it() {
         ),
     ];
     for (expected, facts) in cases {
-        assert_eq!(picture(|time| facts.at(time).grade), expected, "{facts:?}");
+        assert_eq!(
+            picture(|time| facts.judge(time).grade),
+            expected,
+            "{facts:?}"
+        );
         let periods = facts.periods();
         let of_periods = |time| {
             periods
@@ -137,7 +141,7 @@ fn uncaptured_keys_make_a_restore_inexact_only_if_the_cluster_had_some() {
     let gaps = [uncaptured.clone(), gap(3, 4, Cause::Unsealed), delete(5, 6)];
     let mut facts = archive(&[(1, 1), (8, 8)], &gaps);
     let inexact = |facts: &Facts, time, had_r_keys| -> Vec<Gap> {
-        let verdict = facts.at(ts(time));
+        let verdict = facts.judge(ts(time));
         verdict.inexact_gaps(had_r_keys).cloned().collect()
     };
 
@@ -160,7 +164,7 @@ fn uncaptured_keys_make_a_restore_inexact_only_if_the_cluster_had_some() {
 fn the_newest_of_the_best_origins_is_chosen() {
     let facts = archive(&[(1, 1), (2, 2), (4, 8)], &[delete(5, 7)]);
     assert_eq!(
-        [1, 4, 6, 7].map(|time| facts.at(ts(time)).origin.unwrap().at.get()),
+        [1, 4, 6, 7].map(|time| facts.judge(ts(time)).origin().unwrap().at.get()),
         [1, 2, 2, 4]
     );
     assert_eq!(
@@ -172,7 +176,7 @@ fn the_newest_of_the_best_origins_is_chosen() {
         [true, true, false]
     );
     let ends_at_snapshot = archive(&[(2, 2), (9, 12)], &[delete(10, 11)]);
-    assert_eq!(ends_at_snapshot.at(ts(9)).grade, Grade::Exact);
+    assert_eq!(ends_at_snapshot.judge(ts(9)).grade, Grade::Exact);
 }
 
 #[test]
@@ -186,10 +190,10 @@ fn the_worst_and_then_the_earliest_cause_comes_first() {
         &[(2, 2)],
         &[gaps[2].clone(), gaps[1].clone(), gaps[0].clone()],
     );
-    assert!(facts.at(ts(9)).gaps().eq(&gaps));
-    assert_eq!(facts.at(ts(2)).findings, []);
-    assert_eq!(empty_at_start(facts.clone()).at(ts(0)).origin, None);
-    let cause = |time| facts.at(ts(time)).findings[0].1.cause.clone();
+    assert!(facts.judge(ts(9)).gaps().eq(&gaps));
+    assert_eq!(facts.judge(ts(2)).findings(), []);
+    assert_eq!(empty_at_start(facts.clone()).judge(ts(0)).origin(), None);
+    let cause = |time| facts.judge(ts(time)).findings()[0].1.cause.clone();
     assert_eq!(
         [0, 1, 10].map(cause),
         [Cause::OutsideLog, Cause::NoSnapshot, Cause::OutsideLog]
@@ -205,7 +209,7 @@ fn other_keys_are_not_affected() {
         (EncodedRange::new("a", "b"), "..========.."),
     ] {
         let facts = facts.clone().for_keys(vec![keys]);
-        assert_eq!(picture(|time| facts.at(time).grade), expected);
+        assert_eq!(picture(|time| facts.judge(time).grade), expected);
     }
 }
 
@@ -213,7 +217,7 @@ fn other_keys_are_not_affected() {
 fn a_derived_snapshot_does_not_end_a_difference() {
     let mut facts = archive(&[(2, 2), (5, 5), (8, 8)], &[diverged(3, 5)]);
     facts.snapshots[1].based_on = ts(2);
-    assert_eq!(picture(|time| facts.at(time).grade), "..==?!!!==..");
+    assert_eq!(picture(|time| facts.judge(time).grade), "..==?!!!==..");
     assert_eq!(
         [5, 8, 9].map(|time| facts.snapshot_after(ts(time))),
         [Some(ts(8)), Some(ts(8)), None]
@@ -323,7 +327,7 @@ fn a_deletion_is_allowed_exactly_if_no_retained_time_gets_worse() {
             for from in start..9 {
                 let is_harmless = (from..12)
                     .map(ts)
-                    .all(|time| after.at(time).grade <= before.at(time).grade);
+                    .all(|time| after.judge(time).grade <= before.judge(time).grade);
                 let is_allowed = after.preserves(&before, ts(from));
                 // It also retains a snapshot that would matter if a later one were lost.
                 let is_spare = removed == 3 && before.gaps[0].after < ts(3);

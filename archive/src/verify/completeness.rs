@@ -1,5 +1,6 @@
 //! Finds what is missing from an archive whose remaining objects are intact.
 
+use super::report::VerifyReport;
 use crate::coverage::ProofScope;
 use crate::damage::Damage;
 use crate::inventory::{Inventory, Query, gaps};
@@ -7,22 +8,25 @@ use crate::open::{Archive, ArchiveError};
 use crate::snapshots::Snapshot;
 use crate::verdict::{Grade, Origin};
 
-/// Returns what makes a restore to the end of the log fail, and warnings about other times or inexact results.
+/// Adds to `report` what makes a restore to the end of the log fail, and warnings about other times or inexact results.
 pub(super) async fn find_gaps(
     archive: &Archive,
-) -> Result<(Option<Damage>, Vec<String>), ArchiveError> {
+    report: &mut VerifyReport,
+) -> Result<(), ArchiveError> {
     let inventory = Inventory::load(archive, &Query::all(archive)).await?;
-    if inventory.facts.present().origin.is_none() {
+    if inventory.facts.judge_present().origin().is_none() {
         if let Some(damage) = inventory.snapshots.iter().rev().find_map(damage_of) {
-            return Ok((Some(damage), Vec::new()));
+            report.problems.push(damage);
+            return Ok(());
         }
     }
     let mut facts = inventory.facts.for_keys(Vec::new());
     if let Err(lost) = facts.latest() {
-        return Ok((Some(lost.to_damage()), Vec::new()));
+        report.add_refusal(lost);
+        return Ok(());
     }
     let (Some(end), Some(_)) = (facts.log_end, &archive.info.backup_meta) else {
-        return Ok(Default::default());
+        return Ok(());
     };
     facts.supersede_damage();
     gaps::add_proof(
@@ -31,21 +35,23 @@ pub(super) async fn find_gaps(
     );
     // The embedder may have the older data elsewhere.
     facts.starts_empty = true;
-    let verdict = facts.at(end.max(facts.log_start));
+    let verdict = facts.judge(end.max(facts.log_start));
     let refusal = verdict
-        .findings
+        .findings()
         .first()
         .filter(|(grade, _)| *grade == Grade::Refused);
-    let all = facts
-        .from_origin(Origin::state(facts.log_start), end)
-        .findings;
-    let warning = all
+    let whole_log = facts.judge_from(Origin::state(facts.log_start), end);
+    let warning = whole_log
+        .findings()
         .iter()
         .find(|found| found.0 >= Grade::Inexact && Some(*found) != refusal);
-    Ok((
-        refusal.map(|(_, gap)| gap.to_damage()),
-        warning.iter().map(|(_, gap)| gap.to_string()).collect(),
-    ))
+    report
+        .warnings
+        .extend(warning.map(|(_, gap)| gap.to_string()));
+    if let Some((_, gap)) = refusal {
+        report.add_refusal(gap.clone());
+    }
+    Ok(())
 }
 
 fn damage_of(snapshot: &Snapshot) -> Option<Damage> {

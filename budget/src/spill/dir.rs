@@ -25,7 +25,7 @@ pub struct SpillDir {
     used: AtomicU64,
     next: AtomicU64,
     /// Held for as long as the directory and any file of it are.
-    pub(super) lock: Arc<File>,
+    _lock: File,
 }
 
 impl SpillDir {
@@ -46,7 +46,7 @@ impl SpillDir {
             quota,
             used: AtomicU64::new(0),
             next: AtomicU64::new(1),
-            lock: Arc::new(lock),
+            _lock: lock,
         }))
     }
 
@@ -54,11 +54,6 @@ impl SpillDir {
     pub fn create(self: &Arc<Self>) -> Result<SpillFile, SpillError> {
         let key = FileKey::generate()
             .map_err(|error| SpillError::io("create a file in", &self.path, error))?;
-        let (path, file) = self.create_file()?;
-        Ok(SpillFile::new(Arc::clone(self), path, file, key))
-    }
-
-    pub(super) fn create_file(&self) -> Result<(PathBuf, File), SpillError> {
         let number = self.next.fetch_add(1, Ordering::Relaxed);
         let path = self.path.join(format!("{number:010}{SUFFIX}"));
         let file = File::options()
@@ -68,7 +63,7 @@ impl SpillDir {
             .mode(0o600)
             .open(&path)
             .map_err(|error| self.refused("create", &path, 0, error))?;
-        Ok((path, file))
+        Ok(SpillFile::new(Arc::clone(self), path, file, key))
     }
 
     /// Where it is.

@@ -5,8 +5,8 @@ use std::io;
 use std::ops::Range;
 use std::os::unix::fs::FileExt as _;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 
@@ -23,8 +23,6 @@ struct Shared {
     dir: Arc<SpillDir>,
     path: PathBuf,
     file: File,
-    /// Exists only after a call of [`Extent::file`].
-    decrypted: OnceLock<Arc<File>>,
     key: FileKey,
     /// Bytes taken from the quota.
     taken: AtomicU64,
@@ -56,7 +54,6 @@ impl SpillFile {
                 dir,
                 path,
                 file,
-                decrypted: OnceLock::new(),
                 key,
                 taken: AtomicU64::new(0),
             }),
@@ -134,33 +131,6 @@ impl Extent {
     /// Whether it has no bytes.
     pub fn is_empty(&self) -> bool {
         self.len == 0
-    }
-
-    /// Decrypts the bytes into an unnamed file, at [`Extent::range`]. The quota does not count that file. Blocks. If this fails, so do
-    /// all reads of the returned file.
-    #[deprecated(note = "writes plaintext to the disk; use `Extent::read_exact_at`")]
-    pub fn file(&self) -> &Arc<File> {
-        self.decrypt_to_file().unwrap_or_else(|error| {
-            tracing::error!(%error, "cannot decrypt a temporary file");
-            // The released signature has no error, and the lock file is not open for reading.
-            &self.shared.dir.lock
-        })
-    }
-
-    fn decrypt_to_file(&self) -> Result<&Arc<File>, SpillError> {
-        let shared = &self.shared;
-        let failed = |error| SpillError::io("decrypt", &shared.path, error);
-        let file = match shared.decrypted.get() {
-            Some(file) => file,
-            None => {
-                let (path, file) = shared.dir.create_file()?;
-                fs::remove_file(path).map_err(failed)?;
-                shared.decrypted.get_or_init(|| Arc::new(file))
-            }
-        };
-        file.write_all_at(&self.read()?, self.offset)
-            .map_err(failed)?;
-        Ok(file)
     }
 
     /// Where in the file the bytes are.

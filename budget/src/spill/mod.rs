@@ -28,6 +28,7 @@ use std::path::{Path, PathBuf};
 
 /// Why bytes could not be spilled or read back.
 #[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum SpillError {
     /// The quota or the disk is full.
     #[error(

@@ -3,7 +3,6 @@
 use std::collections::HashSet;
 use std::fs;
 use std::io::Read as _;
-use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -181,23 +180,4 @@ fn no_file_contains_plaintext_or_repeats_a_key_stream() {
     let blocks: HashSet<_> = stored.chunks(BLOCK.len()).collect();
     assert_eq!(blocks.len(), 4 * 5000);
     assert!(!blocks.contains(&BLOCK[..]));
-}
-
-#[test]
-#[expect(deprecated, reason = "released callers use it")]
-fn the_file_of_an_extent_has_its_plaintext_or_cannot_be_read() {
-    let temp = tempfile::tempdir().unwrap();
-    let mut file = SpillDir::open(temp.path(), 1000).unwrap().create().unwrap();
-    let [first, second] = [b"one", b"two"].map(|bytes| file.append(bytes).unwrap());
-    let mut bytes = [0; 3];
-    second
-        .file()
-        .read_exact_at(&mut bytes, second.range().start)
-        .unwrap();
-    assert_eq!(&bytes, b"two");
-    let [encrypted] = &files(temp.path())[..] else {
-        panic!("the plaintext has a name")
-    };
-    fs::write(encrypted, b"damage").unwrap();
-    assert!(first.file().read_exact_at(&mut bytes, 0).is_err());
 }

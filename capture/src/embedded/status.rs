@@ -1,6 +1,7 @@
 //! Reports the tasks of an embedding store in its metrics, and in PD for `tikv-pitr status`.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use async_trait::async_trait;
 use parking_lot::Mutex;
@@ -13,7 +14,7 @@ use crate::task_state::{MemberTask, TaskState};
 
 pub(super) struct Status {
     pub store_id: u64,
-    pub metrics: Metrics,
+    pub metrics: Arc<Metrics>,
     pub tasks: Mutex<BTreeMap<String, TaskState>>,
 }
 

@@ -4,9 +4,8 @@ use std::pin::Pin;
 use std::time::Duration;
 
 use futures::Stream;
+use pitr_authority::request_metadata::{FLUSHED_TASK, REGISTRATION, read_claim, write_moment};
 use pitr_cluster::regions::Hint;
-use pitr_coordinator::pacing::FLUSHED_TASK;
-use pitr_coordinator::{REGISTRATION, claims};
 use pitr_proto::logbackup::log_backup_server::{LogBackup, LogBackupServer};
 use pitr_proto::logbackup::{
     FlushNowRequest, FlushNowResponse, FlushResult, GetLastFlushTsOfRegionRequest,
@@ -64,7 +63,7 @@ impl LogBackup for LogBackupService {
         request: Request<GetLastFlushTsOfRegionRequest>,
     ) -> Result<Response<GetLastFlushTsOfRegionResponse>, Status> {
         let registered = registration(&request)?;
-        let claim = claims::heard(request.metadata());
+        let claim = read_claim(request.metadata());
         if let (Some(registered), Some(Some(grant))) = (registered, &claim) {
             self.state.grants.take(registered, grant, Instant::now());
         }
@@ -75,7 +74,7 @@ impl LogBackup for LogBackupService {
         self.take_hints(&checkpoints);
         let mut response = Response::new(GetLastFlushTsOfRegionResponse { checkpoints });
         if claim.is_some() {
-            claims::answer(
+            write_moment(
                 response.metadata_mut(),
                 &self.state.grants.moment(Instant::now()),
             );

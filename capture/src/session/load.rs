@@ -83,7 +83,7 @@ pub(super) async fn load(context: &Arc<Context>, task: &Task) -> Result<Session,
     }
     let authority = open_archive(context, task, registered).await?;
     source.check_archive(&authority.archive(), stored).await?;
-    match authority.check_and_repair_history().await {
+    match authority.check_history().await {
         Err(error) if error.is_other_history() => {
             return Err(NotLoaded::Ended(End::Broken {
                 code: FORK_CODE,
@@ -181,14 +181,14 @@ impl LogStart<'_> {
         source.check_previous_log(&archive, &flusher).await?;
         let publisher = self.open_publisher().await?;
         context.service.tables.load(&task.name, registered, &ranges);
-        let sizes = ObserverConfig {
+        let observer_config = ObserverConfig {
             shards: threads,
             encoders: threads,
             slice_limit: file_size_limit,
+            cipher: keys.map(|keys| keys.slices),
             ..ObserverConfig::default()
         };
-        let observer =
-            Observer::start_with_cipher(sizes, env.clone(), ranges, keys.map(|keys| keys.slices))?;
+        let observer = Observer::start(observer_config, env.clone(), ranges)?;
 
         let (feed, mut lost) = Feed::new(
             task,

@@ -15,7 +15,7 @@ use std::time::Duration;
 use pitr_cluster::pd::is_history_lost;
 use pitr_cluster::tasks::Task;
 use pitr_format::Ts;
-use pitr_observer::flush_loop::EndReason;
+use pitr_observer::EndReason;
 use pitr_observer::log_writer::{Step, StepError};
 use pitr_observer::{LogWriter, Published};
 use tokio::sync::watch;

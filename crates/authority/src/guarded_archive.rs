@@ -175,4 +175,8 @@ impl Storage for GuardedArchive {
     async fn remove_leftovers(&self, older_than: Duration) -> pitr_storage::Result<u64> {
         self.inner.reader().remove_leftovers(older_than).await
     }
+
+    async fn folders(&self) -> pitr_storage::Result<Vec<String>> {
+        self.inner.reader().folders().await
+    }
 }

@@ -49,6 +49,8 @@ pub mod mark;
 #[doc(hidden)]
 pub mod process;
 #[doc(hidden)]
+pub mod request_metadata;
+#[doc(hidden)]
 pub mod seat;
 #[doc(hidden)]
 pub mod store_authority;

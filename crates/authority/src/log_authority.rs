@@ -98,13 +98,9 @@ impl LogAuthority {
         short_name(&number.unwrap_or_default())
     }
 
-    /// Fails if the archive holds another history than the cluster. To be called before the first change is read.
-    pub async fn check_history(&self) -> Result<(), AuthorityError> {
-        history::check(&self.sources.tasks, self.archive.reader(), &self.task).await
-    }
-
-    /// Like [`LogAuthority::check_history`], and writes the checkpoint of this store again if it is damaged.
-    pub async fn check_and_repair_history(self: &Arc<Self>) -> Result<(), AuthorityError> {
+    /// Fails if the archive holds another history than the cluster, and writes the checkpoint of this store again if it is damaged.
+    /// Call it before the first change is read.
+    pub async fn check_history(self: &Arc<Self>) -> Result<(), AuthorityError> {
         let tasks = &self.sources.tasks;
         let stored = history::checked(tasks, self.archive.reader(), &self.task).await?;
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use parking_lot::Mutex;
 use pitr_proto::kvrpcpb::GetRequest;
-use pitr_proto::metapb::Store;
+use pitr_proto::metapb::{Store, StoreState};
 use pitr_proto::tikvpb::tikv_client::TikvClient;
 use tokio::time::{Instant, timeout};
 use tonic::Code;
@@ -94,6 +94,11 @@ impl CounterPublisher {
 pub fn is_tiflash(store: &Store) -> bool {
     let mut labels = store.labels.iter();
     labels.any(|label| label.key == "engine" && label.value.starts_with("tiflash"))
+}
+
+/// Whether a store is neither removed nor a TiFlash node.
+pub fn holds_data(store: &Store) -> bool {
+    store.state != StoreState::Tombstone as i32 && !is_tiflash(store)
 }
 
 /// Where a store serves TiKV's calls. TiFlash registers its query port as `address`. The `peer_address` of a TiKV is not used,

@@ -7,53 +7,21 @@ use std::time::Duration;
 
 use futures::stream::{StreamExt, iter};
 use pitr_authority::claim::grants::Grant;
+use pitr_authority::request_metadata::{CLAIM, MOMENT, encode_grant};
 use pitr_cluster::tls::Security;
 use pitr_proto::logbackup::GetLastFlushTsOfRegionRequest;
 use pitr_proto::logbackup::log_backup_client::LogBackupClient;
 use tokio::time::{Instant, timeout};
 use tonic::Request;
-use tonic::metadata::MetadataMap;
 use tonic::transport::Channel;
 
 use crate::directory::Endpoint;
 use crate::streams::{client, for_task};
 
-/// Request metadata: a [`Grant`], or nothing but the question for a moment.
-const CLAIM: &str = "pitr-claim";
-/// Metadata of the answer: a moment of the sidecar's clock.
-const MOMENT: &str = "pitr-claim-moment";
 /// How long a sidecar may take.
 const CALL: Duration = Duration::from_secs(2);
 /// Sidecars that are called at a time.
 const AT_A_TIME: usize = 16;
-
-fn encode(grant: &Grant) -> String {
-    let ms = grant.holds.as_millis();
-    format!("{} {ms} {}", grant.moment, grant.number)
-}
-
-fn decode(text: &str) -> Option<Grant> {
-    let mut parts = text.split(' ');
-    let mut next = || parts.next().filter(|part| !part.is_empty());
-    Some(Grant {
-        moment: next()?.to_owned(),
-        holds: Duration::from_millis(next()?.parse().ok()?),
-        number: next()?.to_owned(),
-    })
-}
-
-/// What a request says of the claim: nothing, the question for a moment, or a grant.
-pub fn heard(metadata: &MetadataMap) -> Option<Option<Grant>> {
-    let text = metadata.get(CLAIM)?.to_str().ok()?;
-    Some(decode(text))
-}
-
-/// Answers with a moment of the own clock.
-pub fn answer(metadata: &mut MetadataMap, moment: &str) {
-    if let Ok(moment) = moment.parse() {
-        metadata.insert(MOMENT, moment);
-    }
-}
 
 /// A claim that holds.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -98,11 +66,11 @@ impl Sidecars {
             .collect();
         self.known.retain(|address, _| addresses.contains(&address));
         for address in addresses {
-            if !self.known.contains_key(address) {
-                if let Ok(client) = client(&self.security, address) {
-                    let told = None;
-                    self.known.insert(address.clone(), Sidecar { client, told });
-                }
+            if !self.known.contains_key(address)
+                && let Ok(client) = client(&self.security, address)
+            {
+                let told = None;
+                self.known.insert(address.clone(), Sidecar { client, told });
             }
         }
         let registered = self.registered;
@@ -129,7 +97,7 @@ impl Sidecar {
             holds,
             number: held.number.clone(),
         };
-        if self.call(registered, encode(&grant)).await.is_some() {
+        if self.call(registered, encode_grant(&grant)).await.is_some() {
             self.told = told;
         }
     }
@@ -143,27 +111,5 @@ impl Sidecar {
         let answer = timeout(CALL, answer).await.ok()?.ok()?;
         let moment = answer.metadata().get(MOMENT)?.to_str().ok()?;
         Some(moment.to_owned())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_grant_is_read_back_and_a_question_is_none() {
-        let grant = Grant {
-            moment: "9f-12".to_owned(),
-            holds: Duration::from_millis(59_001),
-            number: "ab".to_owned(),
-        };
-        assert_eq!(decode(&encode(&grant)), Some(grant));
-        for text in ["", "9f-12", "9f-12 x ab", "9f-12 5 "] {
-            assert_eq!(decode(text), None, "{text:?}");
-        }
-        let mut metadata = MetadataMap::new();
-        assert_eq!(heard(&metadata), None);
-        metadata.insert(CLAIM, "".parse().unwrap());
-        assert_eq!(heard(&metadata), Some(None));
     }
 }

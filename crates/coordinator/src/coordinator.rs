@@ -243,9 +243,11 @@ impl Coordinator {
                     if shared.authority.is_set_back().await {
                         return "PD was set back to an older copy";
                     }
-                    if let Ok(leader) = candidate.leader().await { if leader != Some(Leader::Us) {
+                    if let Ok(leader) = candidate.leader().await
+                        && leader != Some(Leader::Us)
+                    {
                         return "another one was elected";
-                    } }
+                    }
                 }
                 event = events.recv() => match event {
                     Some(event) => seat(&shared, &mut work, &mut seats, event),

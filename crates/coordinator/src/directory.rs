@@ -8,7 +8,7 @@ use pitr_authority::seat;
 use pitr_cluster::etcd::EtcdClient;
 use pitr_cluster::net::status_address;
 use pitr_cluster::pd::PdClient;
-use pitr_cluster::stores::is_tiflash;
+use pitr_cluster::stores::holds_data;
 use pitr_proto::metapb;
 use serde::Deserialize;
 
@@ -70,12 +70,6 @@ fn choose(stores: Vec<metapb::Store>, sidecars: &[(u64, Bytes)]) -> Vec<Endpoint
             }
         })
         .collect()
-}
-
-/// Neither removed nor a TiFlash.
-pub fn holds_data(store: &metapb::Store) -> bool {
-    let tombstone = store.state == metapb::StoreState::Tombstone as i32;
-    !tombstone && !is_tiflash(store)
 }
 
 #[cfg(test)]

@@ -11,7 +11,7 @@
 //! The sidecars hear from it that the claim on their archive holds ([`claims`]); who renews that runs beside each task
 //! coordinator ([`leadership::Beside`]), because nothing here knows archives.
 //!
-//! Stores are asked for *one* task with [`REGISTRATION`]: a sidecar that serves several tasks
+//! Stores are asked for *one* task with [`REGISTRATION`](pitr_authority::request_metadata::REGISTRATION): a sidecar that serves several tasks
 //! answers for that one, and one that has not loaded it yet has nothing to say. A stock TiKV serves
 //! one task and does not look.
 
@@ -79,9 +79,6 @@ pub use policy::{LagStage, Policy};
 pub use spans::SpanMap;
 #[doc(hidden)]
 pub use status::{CoordinatorStatus, GcRound, StoreHealth, StoreProgress, TaskProgress};
-
-/// Request metadata that names the task which is meant, by the revision of its registration.
-pub const REGISTRATION: &str = "pitr-registration";
 
 /// The cluster did not answer.
 #[derive(Clone, Debug, thiserror::Error)]

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use pitr_authority::request_metadata::FLUSHED_TASK;
 use pitr_cluster::tasks::Task;
 use pitr_format::Ts;
 use pitr_proto::logbackup::FlushNowRequest;
@@ -28,8 +29,6 @@ use crate::own_log::read_counters;
 use crate::streams::client;
 use crate::witness::Witness;
 
-/// Request metadata with the name of the only task that a sidecar should flush.
-pub const FLUSHED_TASK: &str = "pitr-task-bin";
 /// The store ID under which the coordinator writes the checkpoint of TiKV's own log. No store has it.
 pub const COORDINATOR_ID: u64 = 0;
 

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use pitr_authority::request_metadata::REGISTRATION;
 use pitr_cluster::backoff::Backoff;
 use pitr_cluster::net::{AddressError, store_channel};
 use pitr_cluster::pd::PdClient;
@@ -22,7 +23,6 @@ use tonic::metadata::MetadataValue;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Status};
 
-use crate::REGISTRATION;
 use crate::directory::Endpoint;
 use crate::own_log::{MetricsPage, Registration, SETTLED, speaks_since};
 use crate::status::StoreHealth;

@@ -7,6 +7,7 @@ use pitr_storage::{Storage, StorageError};
 
 /// No variant contains a secret.
 #[derive(Clone, Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum KeyError {
     /// A key cannot be read or obtained.
     #[error("the key {name}: {what}")]
@@ -77,7 +78,7 @@ impl From<ArchiveError> for KeyError {
         match error {
             ArchiveError::Damage(damage) => damage.into(),
             ArchiveError::Storage(error) => error.into(),
-            other @ ArchiveError::NotALog { .. } => KeyError::Wrong(other.to_string()),
+            other => KeyError::Wrong(other.to_string()),
         }
     }
 }

@@ -7,12 +7,11 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant, SystemTime};
 
 use parking_lot::Mutex;
-use pitr_budget::MemoryBudget;
 use pitr_env::{Clock, Random, Spawn, Worker};
-use pitr_observer::{Env, Metrics};
+use pitr_observer::Env;
 use prometheus::Registry;
+use rand::RngExt;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
 use uuid::{Builder, Uuid};
 
 /// The engine's clock.
@@ -68,30 +67,17 @@ impl Random for EngineRandom {
 
 impl EngineRandom {
     fn new() -> Self {
-        EngineRandom(Mutex::new(StdRng::from_os_rng()))
+        EngineRandom(Mutex::new(rand::make_rng()))
     }
 }
 
-/// The environment of the engine's restore, which takes at most `memory` bytes.
-pub fn restore_environment(memory: u64) -> (pitr_restore_worker::Env, Arc<EngineThreads>) {
-    let threads = Arc::new(EngineThreads::default());
-    let env = pitr_restore_worker::Env {
-        clock: Arc::new(EngineClock(Instant::now())),
-        spawner: threads.clone(),
-        random: Arc::new(EngineRandom::new()),
-        budget: MemoryBudget::new(memory),
-    };
-    (env, threads)
-}
-
-/// The environment of the engine's backup: metrics go to `registry`, rows take at most `memory`
-/// bytes.
+/// The environment of a backup or a restore: metrics go to `registry`, and buffers take at most `memory` bytes.
 pub fn environment(
     registry: &Registry,
     memory: u64,
 ) -> Result<(Env, Arc<EngineThreads>), prometheus::Error> {
     let threads = Arc::new(EngineThreads::default());
-    let mut env = Env::system(Metrics::new(registry)?, MemoryBudget::new(memory));
+    let mut env = Env::with_registry(registry, memory)?;
     env.clock = Arc::new(EngineClock(Instant::now()));
     env.spawner = threads.clone();
     env.random = Arc::new(EngineRandom::new());

@@ -6,7 +6,7 @@ use pitr_restore_worker::digest::scan_digest;
 use pitr_storage::open_url;
 use toy_engine::Result;
 use toy_engine::backup::Backup;
-use toy_engine::environment::{environment, restore_environment};
+use toy_engine::environment::environment;
 use toy_engine::log::ReplicatedLog;
 use toy_engine::restore::restore_into;
 use toy_engine::txn::Store;
@@ -37,7 +37,7 @@ async fn main() -> Result<()> {
     );
 
     let target = ReplicatedLog::new(3);
-    let (env, _) = restore_environment(64 << 20);
+    let (env, _) = environment(&prometheus::Registry::new(), 64 << 20)?;
     let temp = tempfile::tempdir()?;
     let report = restore_into(&target, storage, moment, temp.path(), env).await?;
     let expected = scan_digest(store.log().replicas()[0].as_ref(), moment)?;

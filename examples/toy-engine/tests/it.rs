@@ -9,7 +9,7 @@ use pitr_restore_worker::digest::scan_digest;
 use pitr_storage::{SharedStorage, open_url};
 use prometheus::Registry;
 use toy_engine::backup::Backup;
-use toy_engine::environment::{environment, restore_environment};
+use toy_engine::environment::environment;
 use toy_engine::log::ReplicatedLog;
 use toy_engine::restore::restore_into;
 use toy_engine::txn::Store;
@@ -30,7 +30,7 @@ async fn archive(start_ts: Ts) -> SharedStorage {
 async fn assert_restores(store: &Store, storage: &SharedStorage, moment: Ts) {
     let target = ReplicatedLog::new(2);
     let temp = tempfile::tempdir().unwrap();
-    let (env, threads) = restore_environment(32 << 20);
+    let (env, threads) = environment(&Registry::new(), 32 << 20).unwrap();
     let budget = env.budget.clone();
     restore_into(&target, storage.clone(), moment, temp.path(), env)
         .await

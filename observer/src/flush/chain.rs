@@ -11,10 +11,10 @@ use bytes::Bytes;
 use pitr_format::chain::{
     ChainLink, ChainNote, CoveredRange, EarlierMetas, InheritedNote, REPEATED,
 };
+use pitr_format::frontier::RangeProgress;
 use pitr_format::{EncodedRange, Ts};
 
 use crate::flush::meta::MetaObject;
-use crate::frontier::RangeProgress;
 use crate::router::TaskRanges;
 
 /// Range and base of a subscription: one that begins anew at the same base claims the same and more.

@@ -7,12 +7,13 @@ use pitr_format::object_name::{META_DIR, MetaName, checkpoint_path};
 use pitr_format::{Class, Ts, checkpoint_ts, r_keys};
 use pitr_storage::{SharedStorage, StorageError, StorageErrorKind, empty_if_oversized};
 
-use crate::env::Env;
+use crate::Env;
 use crate::flush::chain::Chain;
 use crate::flush::generation::{FlushedProof, Generation};
 use crate::flush::meta::MetaFacts;
 use crate::flush::upload::{SendError, Upload};
 use crate::router::TaskRanges;
+use crate::timing::observe_since;
 
 /// How long before its checkpoint a store is expected to have flushed last. The checkpoint can pass a store that leads no region.
 const RECENT_FLUSH_MS: u64 = 10 * 60 * 1000;
@@ -41,6 +42,7 @@ impl FlusherConfig {
 
 /// A flush failed. The generation keeps what was done; flush the same one again.
 #[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum FlushError {
     /// The metas of the archive could not be listed.
     #[error("cannot find the newest meta of the store: {0}")]
@@ -213,7 +215,9 @@ impl Flusher {
         let (planning, saving) = (stage("generate_metadata"), stage("save_files"));
         if generation.upload.is_none() {
             let env = self.env.clone();
-            let plan = env.timed(&planning, || self.plan(generation, flush_ts));
+            let began = env.clock.now();
+            let plan = self.plan(generation, flush_ts);
+            observe_since(env.clock.as_ref(), began, &planning);
             generation.upload = Some(plan);
         }
         let began = self.env.clock.now();
@@ -228,7 +232,7 @@ impl Flusher {
             },
             SendError::Collision(path) => FlushError::MetaCollision { path },
         })?;
-        self.env.note_since(began, &saving);
+        observe_since(self.env.clock.as_ref(), began, &saving);
         generation.prove().ok_or(FlushError::Incomplete(id))
     }
 

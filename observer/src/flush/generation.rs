@@ -13,13 +13,13 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use pitr_format::frontier::RangeProgress;
 use pitr_format::slice::SliceBuildError;
 use pitr_format::{Class, Ts};
 use pitr_proto::metapb::RegionEpoch;
 
 use crate::encode::{Closed, StoredSlice, Tools};
 use crate::flush::upload::Upload;
-use crate::frontier::RangeProgress;
 use crate::shard::{Fault, ShardSeal};
 use crate::slices::order_of;
 use crate::source::RegionMeta;
@@ -27,6 +27,7 @@ use crate::tracker::TrackerSeal;
 
 /// A generation could not be sealed; its rows are lost to this observer, not to the store.
 #[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum SealError {
     /// A slice could not be compressed or described.
     #[error("cannot seal a slice: {0}; start the observer again from the durable frontier")]

@@ -18,8 +18,8 @@ use pitr_format::object_name::log_path;
 use pitr_storage::{Payload, PayloadPart, Segment, Storage, StorageError, StorageErrorKind};
 use tokio::sync::{Mutex, MutexGuard};
 
+use crate::Env;
 use crate::encode::{Pieces, Place, StoredSlice};
-use crate::env::Env;
 use crate::flush::merge::{Piece, merge};
 use crate::flush::meta::{self, MetaFacts, MetaObject};
 use crate::metrics::Metrics;

@@ -63,23 +63,7 @@ pub async fn create_archive(
 
 /// Returns the time after which the log of an archive continues.
 pub(super) async fn checkpoint_of(storage: &SharedStorage, env: &Env) -> Result<Ts, LogError> {
-    let Env {
-        clock,
-        spawner,
-        random,
-        budget,
-        ..
-    } = env.clone();
-    let archive = Archive::open(
-        storage.clone(),
-        pitr_archive::Env {
-            clock,
-            spawner,
-            random,
-            budget,
-        },
-    )
-    .await?;
+    let archive = Archive::open(storage.clone(), env.clone()).await?;
     let info = &archive.info;
     let Some(head) = info.backup_meta.as_ref().filter(|_| !info.lacks_head()) else {
         return Err(wrong_archive(

@@ -309,15 +309,11 @@ async fn start_writer(
     publisher.publish().await.map_err(LogError::storage)?;
     let config = ObserverConfig {
         shards: 1,
+        cipher: keys.map(|keys| keys.slices),
         ..ObserverConfig::default()
     };
-    let observer = Observer::start_with_cipher(
-        config,
-        env.clone(),
-        [EncodedRange::ALL],
-        keys.map(|keys| keys.slices),
-    )
-    .map_err(LogError::stopped)?;
+    let observer =
+        Observer::start(config, env.clone(), [EncodedRange::ALL]).map_err(LogError::stopped)?;
     let region = RegionMeta {
         id: 1,
         conf_ver: 1,

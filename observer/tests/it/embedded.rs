@@ -76,11 +76,9 @@ impl Random for Counted {
 
 fn embedded() -> (Arc<Stepped>, Env) {
     let spawner = Arc::new(Stepped::default());
-    let env = Env {
-        spawner: spawner.clone(),
-        random: Arc::new(Counted(AtomicU64::new(1))),
-        ..env()
-    };
+    let mut env = env();
+    env.spawner = spawner.clone();
+    env.random = Arc::new(Counted(AtomicU64::new(1)));
     (spawner, env)
 }
 

@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime};
 
 use pitr_env::Clock;
 use pitr_format::{EncodedRange, KvRecord};
-use pitr_observer::{Env, Observer, ObserverConfig, ShardCore, SourceEvent};
+use pitr_observer::{Observer, ObserverConfig, ShardCore, SourceEvent};
 use prometheus::core::Metric;
 use rustix::time::{ClockId, clock_gettime};
 
@@ -87,10 +87,8 @@ fn a_seal_of_ten_thousand_regions_stops_a_shard_for_milliseconds_at_most() {
         .enable_time()
         .build()
         .unwrap();
-    let env = Env {
-        clock: Arc::new(ThreadCpu),
-        ..env()
-    };
+    let mut env = env();
+    env.clock = Arc::new(ThreadCpu);
     let observer =
         Observer::start(ObserverConfig::default(), env.clone(), [EncodedRange::ALL]).unwrap();
     runtime.block_on(async {

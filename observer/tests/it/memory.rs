@@ -34,10 +34,8 @@ struct Bed {
 
 impl Bed {
     async fn new(memory: u64, spill: Option<(&Path, u64)>) -> Self {
-        let mut env = Env {
-            budget: MemoryBudget::new(memory),
-            ..env()
-        };
+        let mut env = env();
+        env.budget = MemoryBudget::new(memory);
         if let Some((path, quota)) = spill {
             env = env.with_spill(SpillDir::open(path, quota).unwrap());
         }

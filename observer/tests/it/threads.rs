@@ -7,7 +7,7 @@ use std::time::Duration;
 use pitr_budget::MemoryBudget;
 use pitr_format::{EncodedRange, Ts};
 use pitr_observer::{
-    Env, Flusher, FlusherConfig, Generation, Observer, ObserverConfig, ObserverHandle, SendError,
+    Flusher, FlusherConfig, Generation, Observer, ObserverConfig, ObserverHandle, SendError,
     SourceEvent,
 };
 use pitr_storage::open_url;
@@ -23,10 +23,8 @@ fn observer(queue_events: usize, memory_budget: u64) -> ObserverHandle {
         slice_limit: 10_000,
         ..ObserverConfig::default()
     };
-    let env = Env {
-        budget: MemoryBudget::new(memory_budget),
-        ..env()
-    };
+    let mut env = env();
+    env.budget = MemoryBudget::new(memory_budget);
     Observer::start(config, env, [EncodedRange::ALL]).unwrap()
 }
 

@@ -86,9 +86,9 @@ mod tests {
     use pitr_proto::backup::DataFileInfo;
 
     use super::*;
-    use crate::merge::{FLOOR, SortError};
     use crate::partition::slice_index::SliceIndexBuilder;
-    use crate::plan::Slice;
+    use pitr_archive::merge::{FLOOR, SortError};
+    use pitr_archive::plan::Slice;
 
     #[test]
     fn a_kept_index_is_the_same_and_one_with_a_changed_byte_is_refused() {

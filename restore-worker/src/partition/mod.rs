@@ -12,14 +12,14 @@ mod snapshot_blocks;
 use std::path::Path;
 
 use bytes::Bytes;
+use pitr_archive::merge::{FLOOR, SortError};
+use pitr_archive::plan::Slice;
 use pitr_env::within;
 use pitr_format::key::{check_prefix, decode_prefix, split_versioned};
 use pitr_format::{EncodedKey, EncodedRange};
 use pitr_proto::backup::File;
 
 use crate::base::Base;
-use crate::merge::{FLOOR, SortError};
-use crate::plan::Slice;
 use crate::restore::{Inputs, RestoreError, RestoreOptions, WAIT_FOR_MEMORY, lost};
 use histogram::KeyHistogram;
 pub use histogram::Partition;

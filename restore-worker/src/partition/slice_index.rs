@@ -7,10 +7,9 @@ use std::io::{BufWriter, Write as _};
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
+use pitr_archive::merge::{SortError, SortOptions, Sorter, Tag};
+use pitr_archive::plan::Slice;
 use pitr_budget::Reservation;
-
-use crate::merge::{SortError, SortOptions, Sorter, Tag};
-use crate::plan::Slice;
 
 /// Bytes before each slice.
 const HEAD: usize = 8;
@@ -174,7 +173,7 @@ mod tests {
     use pitr_proto::backup::DataFileInfo;
 
     use super::*;
-    use crate::merge::FLOOR;
+    use pitr_archive::merge::FLOOR;
 
     fn slice(number: u64, key_len: usize) -> Slice {
         Slice {

@@ -5,6 +5,9 @@ use std::path::{Path, PathBuf};
 
 use bytes::{Bytes, BytesMut};
 use futures::StreamExt;
+use pitr_archive::damage::Damage;
+use pitr_archive::fetch::fetch;
+use pitr_archive::plan::Read;
 use pitr_archive::scratch::Scratch;
 use pitr_archive::table_file::TableObject;
 use pitr_format::digest::{Crc64Xor, RecordDigest, ScanDigest};
@@ -19,11 +22,8 @@ use super::load::Selection;
 use super::{RestoreError, RestoreOptions, lost};
 use crate::base::Base;
 use crate::cut::CutError;
-use crate::damage::Damage;
-use crate::fetch::fetch;
 use crate::filter::Filter;
 use crate::partition::keys_of;
-use crate::plan::Read;
 use crate::sst::{SstError, SstTable};
 
 /// Bytes of one request, at most.

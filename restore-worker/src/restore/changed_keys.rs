@@ -2,6 +2,7 @@
 
 use futures::future::try_join_all;
 use futures::{StreamExt, TryStreamExt};
+use pitr_archive::fetch::FetchError;
 use pitr_archive::table_file::{Part, TableFile};
 use pitr_format::key::TS_LEN;
 use pitr_format::{Cf, EncodedRange};
@@ -12,7 +13,6 @@ use super::base_files::cf_of;
 use super::file_groups::FileGroup;
 use super::load::Loader;
 use crate::base::Base;
-use crate::fetch::FetchError;
 
 /// Bits for hashes of keys. A region has at most some million keys, so few share a bit.
 const BITS: usize = 1 << 23;

@@ -5,6 +5,8 @@
 
 use std::path::Path;
 
+use pitr_archive::damage::Damage;
+use pitr_archive::merge::Tag;
 use pitr_format::digest::ScanDigest;
 use pitr_format::{Cf, Ts};
 use pitr_proto::backup::File;
@@ -16,8 +18,6 @@ use super::file_groups::FileGroup;
 use super::known_files::Content;
 use super::load::{Loader, Selection};
 use super::summarize::{TableSummary, has_one_write_file, read_checked};
-use crate::damage::Damage;
-use crate::merge::Tag;
 use crate::sst::SstTable;
 
 /// The state of the pass over the files of one partition.

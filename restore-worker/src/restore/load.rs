@@ -7,6 +7,10 @@ use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
 use pitr_archive::compacted::is_table;
 use pitr_archive::compacted::table::{Part, Table};
+use pitr_archive::damage::Damage;
+use pitr_archive::fetch::{FetchError, fetch, open_slice};
+use pitr_archive::merge::{FLOOR, SortError, SortOptions, Sorter, Tag};
+use pitr_archive::plan::{Plan, Read, ReadLimits, Slice, coalesce};
 use pitr_archive::sorted::recover::{is_sorted, recover};
 use pitr_budget::{MemoryBudget, Reservation};
 use pitr_format::record::RecordIter;
@@ -24,12 +28,8 @@ use super::progress::Observer;
 use super::{Progress, Report, RestoreError, RestoreOptions, lost, target_ranges};
 use crate::base::Base;
 use crate::cut::SortedRecords;
-use crate::damage::Damage;
-use crate::fetch::{FetchError, fetch, open_slice};
 use crate::filter::{Filter, FilterError, Sink};
-use crate::merge::{FLOOR, SortError, SortOptions, Sorter, Tag};
 use crate::partition::{PartitionIndex, most_bytes_of_region};
-use crate::plan::{Plan, Read, ReadLimits, Slice, coalesce};
 
 /// A partition with more groups of files than this is merged here if they are small.
 const FEW_FILE_GROUPS: usize = 16;

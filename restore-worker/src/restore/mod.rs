@@ -31,20 +31,20 @@ mod upload;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use pitr_archive::damage::Damage;
+use pitr_archive::fetch::FetchError;
+use pitr_archive::merge::SortError;
+use pitr_archive::plan::Plan;
+use pitr_env::Env;
 use pitr_format::{Class, EncodedRange};
 use pitr_storage::{SharedStorage, StorageError};
 
 use crate::base::Base;
 use crate::cut::CutError;
 pub use crate::cut::Versions;
-use crate::damage::Damage;
-use crate::env::Env;
-use crate::fetch::FetchError;
-use crate::merge::SortError;
 pub use crate::partition::Partition;
 pub use crate::partition::PartitionIndex;
 use crate::partition::{SnapshotBlocks, cut};
-use crate::plan::Plan;
 use crate::rewrite::Rewrite;
 use crate::sst::SstFactory;
 use crate::target::{Target, TargetError};
@@ -131,6 +131,7 @@ impl RestoreOptions {
 
 /// Why a restore stopped. [`Progress::target_touched`] says whether the target may have a part of the records.
 #[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum RestoreError {
     /// The archive is damaged.
     #[error(transparent)]
@@ -225,26 +226,30 @@ impl From<FetchError> for RestoreError {
     }
 }
 
-/// Runs `plan`. Cancelling the future stops it; what was ingested until then stays.
-pub async fn restore(
-    plan: &Plan,
-    storage: SharedStorage,
-    target: &dyn Target,
-    options: RestoreOptions,
-    progress: Arc<Progress>,
-) -> Result<Report, RestoreError> {
-    restore_onto(None, plan, storage, target, options, progress).await
+/// What [`restore`] reads. A reference to the result of [`plan`](crate::plan()) or [`plan_point`](crate::plan_point) converts into it.
+#[derive(Clone, Copy)]
+pub struct RestoreSource<'a> {
+    /// The snapshot at which the window of the plan begins; `None` if the log has everything.
+    pub base: Option<&'a Base>,
+    /// The slices of the log.
+    pub plan: &'a Plan,
 }
 
-/// [`restore`] of a log that continues `base`: the window of `plan` begins there.
-pub async fn restore_onto(
-    base: Option<&Base>,
-    plan: &Plan,
+impl<'a> From<&'a Plan> for RestoreSource<'a> {
+    fn from(plan: &'a Plan) -> Self {
+        RestoreSource { base: None, plan }
+    }
+}
+
+/// Restores `source` into `target`. Cancelling the future stops it; what was ingested until then stays.
+pub async fn restore<'a>(
+    source: impl Into<RestoreSource<'a>>,
     storage: SharedStorage,
     target: &dyn Target,
     options: RestoreOptions,
     progress: Arc<Progress>,
 ) -> Result<Report, RestoreError> {
+    let RestoreSource { base, plan } = source.into();
     let work = SharedRestore {
         base,
         plan,

@@ -6,6 +6,9 @@
 use std::sync::Arc;
 
 use futures::StreamExt;
+use pitr_archive::damage::Damage;
+use pitr_archive::fetch::FetchError;
+use pitr_archive::merge::{SortError, Tag};
 use pitr_archive::table_file::Part;
 use pitr_format::Cf;
 use pitr_format::digest::ScanDigest;
@@ -16,9 +19,6 @@ use super::changed_keys::{ChangedKeys, ChangedTable, KeyHashes, encoded};
 use super::file_groups::FileGroup;
 use super::load::{Loader, Selection};
 use super::{RestoreError, lost};
-use crate::damage::Damage;
-use crate::fetch::FetchError;
-use crate::merge::{SortError, Tag};
 
 impl Loader<'_> {
     /// Gets ready for reading only old versions of the files. `None` if all of the files have to be read.

@@ -2,11 +2,11 @@
 
 use std::fmt;
 
+use pitr_archive::plan::Plan;
 use pitr_format::Ts;
 use pitr_format::digest::{RecordDigest, ScanDigest};
 
 use crate::filter::Filtered;
-use crate::plan::Plan;
 
 /// The outcome of a restore. `Display` prints it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

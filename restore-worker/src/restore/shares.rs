@@ -4,11 +4,11 @@ use std::num::NonZero;
 use std::thread::available_parallelism;
 use std::time::Duration;
 
+use pitr_archive::merge::FLOOR;
 use pitr_budget::Reservation;
 use pitr_env::within;
 
 use super::{Inputs, RestoreError, RestoreOptions};
-use crate::merge::FLOOR;
 
 /// How long a restore waits for others to give memory back before it begins.
 pub(crate) const WAIT_FOR_MEMORY: Duration = Duration::from_secs(120);

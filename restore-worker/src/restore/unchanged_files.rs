@@ -1,6 +1,7 @@
 //! The files of a snapshot in which the log has changed nothing. A newer snapshot refers to them, and nobody reads or writes them again.
 
 use bytes::Bytes;
+use pitr_archive::plan::Plan;
 use pitr_format::EncodedRange;
 use pitr_proto::backup::File;
 
@@ -8,7 +9,6 @@ use super::RestoreError;
 use super::file_groups::FileGroup;
 use crate::base::Base;
 use crate::partition::keys_of_slice;
-use crate::plan::Plan;
 
 /// See the module.
 #[derive(Debug, Default, PartialEq)]

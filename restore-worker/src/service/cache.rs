@@ -15,12 +15,12 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use pitr_budget::{MemoryBudget, Reservation};
 use pitr_env::Clock;
+use pitr_env::Env;
 use pitr_env::within;
 use tokio::sync::OnceCell;
 
 use super::error::ImportError;
 use super::storages::StorageId;
-use crate::env::Env;
 
 /// How long an entry is kept that nobody asks for (TiKV: the same).
 const KEPT_UNUSED: Duration = Duration::from_secs(60);

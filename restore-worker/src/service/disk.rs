@@ -6,9 +6,9 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
+use pitr_env::Env;
 
 use super::import_dir::{ImportDirError, io_error};
-use crate::env::Env;
 
 /// An open file; gone after a failure.
 pub(super) struct DiskFile {

@@ -13,6 +13,7 @@ const BUSY_BACKOFF_MS: u64 = 1_000;
 
 /// Failure of `Apply` or of a download; travels as `import_sstpb.Error`.
 #[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum ImportError {
     /// Region, leader, epoch or store do not fit.
     #[error("failed to complete raft command: {}", .0.message)]

@@ -32,6 +32,7 @@ const BLOCK: usize = 1 << 20;
 /// Errors of files in the directory. The text begins with TiKV's name of the error, which clients
 /// look for.
 #[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum ImportDirError {
     /// A file of that identity was uploaded before.
     #[error("FileExists({0:?})")]

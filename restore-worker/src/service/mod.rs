@@ -37,9 +37,9 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use pitr_env::Env;
 use pitr_proto::errorpb;
 
-use crate::env::Env;
 use cache::SliceCache;
 pub use calls::{CallError, ImportCalls};
 use destination::Destination;

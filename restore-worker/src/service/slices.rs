@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use pitr_budget::Reservation;
+use pitr_env::Env;
 use pitr_format::compress::decompress;
 use pitr_format::record::RecordIter;
 use pitr_format::sha256::Sha256;
@@ -19,7 +20,6 @@ use super::error::{ImportError, Reading};
 use super::policy::{ImportPolicy, Transfer};
 use super::speed::SpeedLimits;
 use super::storages::Opened;
-use crate::env::Env;
 
 /// What reads slices of one request.
 pub(super) struct SliceReader<'a> {

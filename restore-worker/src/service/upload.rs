@@ -5,13 +5,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use futures::{Stream, StreamExt};
+use pitr_env::Env;
 use pitr_proto::import_sstpb::upload_request::Chunk;
 use pitr_proto::import_sstpb::{DownloadResponse, UploadRequest};
 
 use super::disk::DiskFile;
 use super::import_dir::{ImportDir, ImportDirError, Record, io_error};
 use super::policy::ImportPolicy;
-use crate::env::Env;
 
 /// Receives one file. The first message must be the metadata, the later ones non-empty data.
 pub(super) async fn upload(

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use pitr_archive::coverage::{self, Completeness};
 use pitr_archive::inspect::{Findings, Keys, Record, Span, Wanted, search};
+use pitr_archive::plan::PlanError;
 use pitr_format::{EncodedKey, Ts};
-use pitr_restore_worker::plan::PlanError;
 use pitr_restore_worker::{Damage, Env, RestoreError, plan, restore, verify};
 
 use super::golden::{Golden, Local, folder, restore_new, up_to};

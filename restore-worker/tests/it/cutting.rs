@@ -5,13 +5,13 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use pitr_archive::merge::{FLOOR, SortOptions, Sorter, Tag};
 use pitr_budget::MemoryBudget;
 use pitr_env::SystemRandom;
 use pitr_format::write_cf::WriteRecord;
 use pitr_format::{Cf, Class, EncodedKey, EncodedRange, Ts};
 use pitr_restore_worker::cut::{Batch, CutError, CutOptions, Cutter, SortedRecords};
 use pitr_restore_worker::engine::{Engine, EngineCf};
-use pitr_restore_worker::merge::{FLOOR, SortOptions, Sorter, Tag};
 use pitr_restore_worker::regions::RegionTable;
 use pitr_restore_worker::sst::SstFile;
 use pitr_restore_worker::target::TargetRegion;

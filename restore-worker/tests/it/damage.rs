@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use pitr_restore_worker::archive::MetaObject;
+use pitr_archive::open::MetaObject;
+use pitr_archive::plan::PlanError;
 use pitr_restore_worker::engine::{Engine, EngineCf};
-use pitr_restore_worker::plan::PlanError;
 use pitr_restore_worker::{Damage, RestoreError, plan, restore, verify};
 
 use super::golden::{Golden, Local, up_to};

@@ -8,19 +8,19 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use parking_lot::Mutex;
+use pitr_archive::plan::PlanError;
 use pitr_budget::MemoryBudget;
 use pitr_env::Clock;
 use pitr_format::{Class, EncodedRange};
 use pitr_proto::backup::File;
 use pitr_proto::import_sstpb::SwitchMode;
 use pitr_restore_worker::base::Base;
-use pitr_restore_worker::plan::PlanError;
 use pitr_restore_worker::restore::MIN_MEMORY;
 use pitr_restore_worker::service::ImportLimits;
 use pitr_restore_worker::sst::{SstFile, Tables};
 use pitr_restore_worker::target::{EngineTarget, Target, TargetError, TargetRegion};
 use pitr_restore_worker::{
-    Archive, Env, Progress, Report, RestoreError, RestoreOptions, plan, restore, restore_onto,
+    Archive, Env, Progress, Report, RestoreError, RestoreOptions, RestoreSource, plan, restore,
 };
 use pitr_storage::fault::{Call, Fault, FaultPlan, FaultyStorage, Rule, When};
 use pitr_storage::{SharedStorage, StorageErrorKind};
@@ -291,15 +291,11 @@ async fn a_disk_without_room_is_told_before_anything_is_read() {
     let engine = Arc::new(bench.engine.clone());
     let target = EngineTarget::new(engine.clone(), bench.env().spawner.clone());
     let options = RestoreOptions::new(bench.dir.path(), engine, bench.env());
-    let refused = restore_onto(
-        Some(&base),
-        &plan,
-        nothing,
-        &target,
-        options,
-        Arc::default(),
-    )
-    .await;
+    let source = RestoreSource {
+        base: Some(&base),
+        plan: &plan,
+    };
+    let refused = restore(source, nothing, &target, options, Arc::default()).await;
     let error = refused.unwrap_err();
     assert!(matches!(error, RestoreError::TempDir { .. }), "{error}");
     assert!(error.to_string().contains("MiB are free"), "{error}");

@@ -128,12 +128,11 @@ impl Spawn for Threads {
 
 /// An environment of the given parts, names in order.
 pub fn env(clock: &TestClock, threads: &Arc<Threads>, budget: &Arc<MemoryBudget>) -> Env {
-    Env {
-        clock: Arc::new(clock.clone()),
-        spawner: threads.clone(),
-        random: Arc::new(Counted::default()),
-        budget: Arc::clone(budget),
-    }
+    let mut env = Env::system(Arc::clone(budget));
+    env.clock = Arc::new(clock.clone());
+    env.spawner = threads.clone();
+    env.random = Arc::new(Counted::default());
+    env
 }
 
 /// A stream whose closure takes a reference can make the compiler reject this, unless the stream is boxed.

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use pitr_archive::merge::{FLOOR, SortOptions, Sorter, Tag};
 use pitr_budget::MemoryBudget;
 use pitr_env::SystemRandom;
 use pitr_format::key::DATA_PREFIX;
@@ -12,7 +13,6 @@ use pitr_format::{EncodedKey, EncodedRange, Ts};
 use pitr_restore_worker::cut::{CutOptions, Cutter, SortedRecords, Versions};
 use pitr_restore_worker::digest::scan_digest;
 use pitr_restore_worker::engine::{Engine, EngineCf, EngineOp};
-use pitr_restore_worker::merge::{FLOOR, SortOptions, Sorter, Tag};
 use pitr_restore_worker::regions::RegionTable;
 use pitr_restore_worker::target::TargetRegion;
 use proptest::prelude::*;

@@ -6,13 +6,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use pitr_archive::open::MetaObject;
+use pitr_archive::plan::Window;
 use pitr_format::Ts;
 use pitr_format::backup_meta::LogBackupMeta;
 use pitr_format::start_probe::StartProbe;
-use pitr_restore_worker::archive::MetaObject;
 use pitr_restore_worker::browse::visible_at;
 use pitr_restore_worker::engine::rocks::RocksEngine;
-use pitr_restore_worker::plan::Window;
 use pitr_restore_worker::target::EngineTarget;
 use pitr_restore_worker::{Archive, Env, Plan, Progress, Report, RestoreOptions, plan, restore};
 use tempfile::TempDir;

@@ -3,9 +3,9 @@
 
 use std::sync::Arc;
 
+use pitr_archive::plan::PlanError;
 use pitr_format::{KvRecord, Ts};
 use pitr_proto::backup::{DataFileInfo, Metadata};
-use pitr_restore_worker::plan::PlanError;
 use pitr_restore_worker::target::EngineTarget;
 use pitr_restore_worker::{Env, RestoreError, RestoreOptions, Window, plan, restore, verify};
 

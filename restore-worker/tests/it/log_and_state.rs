@@ -11,8 +11,8 @@ use pitr_format::{Cf, EncodedKey, OpKind, RecordBatch};
 use pitr_observer::metrics::{self, Registry};
 use pitr_observer::{Env, Log, LogError, Ts, open_url};
 use pitr_restore_worker::sst::Tables;
-use pitr_restore_worker::verdict::Grade;
-use pitr_restore_worker::{Archive, State};
+use pitr_restore_worker::verdict::{Cause, Grade};
+use pitr_restore_worker::{Archive, PlanError, State, verify};
 use pitr_storage::SharedStorage;
 use pitr_storage::fault::{Call, Fault, FaultPlan, FaultyStorage, Rule, When};
 
@@ -454,4 +454,32 @@ async fn the_calls_run_in_a_spawned_task() {
         read(&storage, time(1)).await.unwrap()
     });
     assert_eq!(task.await.unwrap(), expected(1));
+}
+
+#[tokio::test]
+async fn a_lost_meta_is_a_gap_and_not_a_damaged_object() {
+    let storage = open_url("memory://").unwrap();
+    let env = Env::default();
+    let mut log = Log::create(storage.clone(), START, env.clone())
+        .await
+        .unwrap();
+    commit(&mut log, [1]).await;
+    log.flush_until(time(1)).await.unwrap();
+    let first_metas = storage.list(META_DIR).await.unwrap();
+    commit(&mut log, [2]).await;
+    log.flush_until(time(2)).await.unwrap();
+    for meta in first_metas {
+        storage.delete(&meta.path).await.unwrap();
+    }
+
+    let archive = Archive::open(storage, env).await.unwrap();
+    let opened = State::at(&archive, time(2), std::env::temp_dir()).await;
+    match opened.err() {
+        Some(PlanError::Gap { gap, .. }) => assert_eq!(gap.cause, Cause::Missing),
+        other => panic!("{other:?}"),
+    }
+    let report = verify(&archive, &Default::default()).await.unwrap();
+    assert!(!report.is_sound());
+    assert_eq!(report.problems, []);
+    assert_eq!(report.gap.unwrap().cause, Cause::Missing);
 }

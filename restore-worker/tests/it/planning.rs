@@ -7,15 +7,17 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use pitr_archive::plan::{PlanError, Slice, plan_with_scope};
 use pitr_budget::MemoryBudget;
 use pitr_format::meta::{build_group, build_metadata, encode_metadata};
 use pitr_format::object_name::MetaName;
 use pitr_format::{Cf, EncodedKey, EncodedRange, Ts};
 use pitr_proto::backup::{DataFileInfo, FileType};
-use pitr_restore_worker::plan::{PlanError, Slice, plan_with_scope};
 use pitr_restore_worker::{Archive, Env, Plan, Window};
 use pitr_storage::fault::{Call, Fault, FaultPlan, FaultyStorage, Rule};
-use pitr_storage::{ObjectInfo, Payload, SharedStorage, Storage, StorageError};
+use pitr_storage::{
+    ObjectInfo, ObjectVersion, Payload, SharedKeys, SharedStorage, Storage, StorageError,
+};
 use proptest::prelude::*;
 
 use super::synthetic::plan;
@@ -407,6 +409,27 @@ impl Storage for Truncated {
 
     fn uri(&self) -> String {
         self.inner.uri()
+    }
+
+    async fn list_versions(&self, prefix: &str) -> Result<Vec<ObjectVersion>, StorageError> {
+        self.inner.list_versions(prefix).await
+    }
+
+    async fn list_after(
+        &self,
+        prefix: &str,
+        after: &str,
+        most: usize,
+    ) -> Result<Vec<ObjectVersion>, StorageError> {
+        self.inner.list_after(prefix, after, most).await
+    }
+
+    async fn folders(&self) -> Result<Vec<String>, StorageError> {
+        self.inner.folders().await
+    }
+
+    fn keys(&self) -> Option<SharedKeys> {
+        self.inner.keys()
     }
 }
 

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
+use pitr_archive::plan::{PlanError, Window};
 use pitr_format::{EncodedKey, EncodedRange, Ts};
 use pitr_restore_worker::digest::{record_digest, scan_digest};
-use pitr_restore_worker::plan::{PlanError, Window};
 use pitr_restore_worker::rewrite::Rewrite;
 use pitr_restore_worker::{Progress, plan, restore};
 

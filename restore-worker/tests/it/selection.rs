@@ -1,13 +1,13 @@
 //! Which records of an archive a restore brings back.
 
 use bytes::Bytes;
+use pitr_archive::plan::{PlanError, Window};
+use pitr_archive::verify::VerifyOptions;
 use pitr_format::object_name::MetaName;
 use pitr_format::write_cf::{WriteRecord, WriteType};
 use pitr_format::{Cf, OpKind, Ts};
 use pitr_proto::backup::{LogFileCompaction, Migration};
 use pitr_restore_worker::cut::CutError;
-use pitr_restore_worker::plan::{PlanError, Window};
-use pitr_restore_worker::verify::VerifyOptions;
 use pitr_restore_worker::{Report, RestoreError, plan, restore, verify};
 use prost::Message;
 

@@ -349,7 +349,7 @@ async fn golden_slices(golden: &Golden) -> Vec<KvMeta> {
         .flat_map(|meta| meta.content.unwrap().slices)
         .collect();
     slices.sort_by_key(|s| (s.info.r#type == backup::FileType::Delete as i32, s.cf));
-    let meta = |s: &pitr_restore_worker::plan::Slice| KvMeta {
+    let meta = |s: &pitr_archive::plan::Slice| KvMeta {
         name: s.object.clone(),
         length: s.info.length,
         cf: s.info.cf.clone(),

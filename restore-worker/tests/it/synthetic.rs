@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use pitr_archive::plan::{Plan, PlanError, Window, plan_with_scope};
 use pitr_format::backup_meta::{self, LogBackupMeta};
 use pitr_format::meta::{build_group, build_metadata, encode_metadata};
 use pitr_format::object_name::{self, MetaName};
@@ -10,7 +11,6 @@ use pitr_format::slice::{SliceBuilder, SliceId};
 use pitr_format::write_cf::WriteRecord;
 use pitr_format::{Cf, EncodedKey, KvRecord, OpKind, RecordBatch, Ts};
 use pitr_proto::backup::Metadata;
-use pitr_restore_worker::plan::{Plan, PlanError, Window, plan_with_scope};
 use pitr_restore_worker::{Archive, Env};
 use pitr_storage::SharedStorage;
 

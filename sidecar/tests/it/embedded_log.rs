@@ -52,7 +52,7 @@ async fn it_is_restored_after_snapshots_truncations_and_copies() {
                 .await
                 .unwrap();
             assert_eq!((&found, state.verdict().grade), (&expected, Grade::Exact));
-            assert_eq!(state.verdict().origin.unwrap().is_snapshot, round > 1);
+            assert_eq!(state.verdict().origin().unwrap().is_snapshot, round > 1);
         }
         tikv_pitr(&["snapshot", "create", "--from-archive", "-s", &url, "--json"]).json();
         tikv_pitr(&[

@@ -1,5 +1,4 @@
-//! How a process reaches clouds: [`CloudOptions`], and what they have no field for. Callers build those by
-//! literal, so they cannot grow; [`CloudAccess`] can.
+//! How a process reaches clouds: its keys, identities and network.
 
 use std::path::PathBuf;
 
@@ -7,17 +6,32 @@ use pitr_proto::backup::StorageBackend;
 use pitr_proto::backup::storage_backend::Backend;
 
 use super::network::Network;
-use super::{CloudOptions, Secret};
+use super::{RequestLimits, Secret};
 use crate::durable_file::Requires;
 use crate::{Location, Result, SharedStorage};
 
-/// Whose identity this process has, and which network it is in. Identities are used where neither the place nor
-/// the options have keys.
+/// The keys, identities and network of this process. Its keys are used where a place has none, and its identities where neither has.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct CloudAccess {
-    /// Keys, region, patience.
-    pub options: CloudOptions,
+    /// `AWS_ACCESS_KEY_ID` and the two that belong to it.
+    pub s3_access_key: Option<Secret>,
+    /// `AWS_SECRET_ACCESS_KEY`.
+    pub s3_secret_access_key: Option<Secret>,
+    /// `AWS_SESSION_TOKEN`.
+    pub s3_session_token: Option<Secret>,
+    /// `AWS_REGION`.
+    pub s3_region: Option<String>,
+    /// `GOOGLE_APPLICATION_CREDENTIALS_JSON`: the content of a file as `GOOGLE_APPLICATION_CREDENTIALS` names it, for Kubernetes Secrets.
+    pub gcs_credentials: Option<Secret>,
+    /// `AZURE_STORAGE_ACCOUNT`.
+    pub azure_account: Option<String>,
+    /// `AZURE_STORAGE_KEY`.
+    pub azure_key: Option<Secret>,
+    /// `AZURE_STORAGE_SAS_TOKEN`.
+    pub azure_sas: Option<Secret>,
+    /// Timeouts and retries.
+    pub limits: RequestLimits,
     /// For S3.
     pub aws: AwsIdentity,
     /// For Azure.
@@ -125,33 +139,23 @@ pub enum Token {
     File(PathBuf),
 }
 
-impl From<CloudOptions> for CloudAccess {
-    fn from(options: CloudOptions) -> Self {
-        Self {
-            options,
-            ..Self::default()
-        }
-    }
-}
-
 impl CloudAccess {
     /// Gives a place without credentials the keys that this process has, for others to whom the place is sent: what BR
     /// does unless it is told `--send-credentials-to-tikv=false`. Those of a profile stay here, and so do keys that a service
     /// lends for a while.
     pub fn lend_keys(&self, place: &mut StorageBackend) -> std::io::Result<()> {
-        let options = &self.options;
         let reveal = |secret: &Option<Secret>| {
             let secret = secret.as_ref().map(|secret| secret.reveal().trim());
             secret.unwrap_or_default().to_owned()
         };
         match &mut place.backend {
             Some(Backend::S3(s3)) if s3.access_key.is_empty() => {
-                s3.access_key = reveal(&options.s3_access_key);
-                s3.secret_access_key = reveal(&options.s3_secret_access_key);
-                s3.session_token = reveal(&options.s3_session_token);
+                s3.access_key = reveal(&self.s3_access_key);
+                s3.secret_access_key = reveal(&self.s3_secret_access_key);
+                s3.session_token = reveal(&self.s3_session_token);
             }
             Some(Backend::Gcs(gcs)) if gcs.credentials_blob.is_empty() => {
-                gcs.credentials_blob = match (&options.gcs_credentials, &self.google) {
+                gcs.credentials_blob = match (&self.gcs_credentials, &self.google) {
                     (None, GoogleIdentity::File(file)) => {
                         pitr_env::secret_file::read(file).and_then(pitr_format::text::decode)?
                     }
@@ -161,10 +165,10 @@ impl CloudAccess {
             Some(Backend::AzureBlobStorage(azure))
                 if azure.shared_key.is_empty() && azure.access_sig.is_empty() =>
             {
-                azure.access_sig = reveal(&options.azure_sas);
-                azure.shared_key = reveal(&options.azure_key);
+                azure.access_sig = reveal(&self.azure_sas);
+                azure.shared_key = reveal(&self.azure_key);
                 if azure.account_name.is_empty() {
-                    azure.account_name = options.azure_account.clone().unwrap_or_default();
+                    azure.account_name = self.azure_account.clone().unwrap_or_default();
                 }
             }
             _ => {}
@@ -172,12 +176,13 @@ impl CloudAccess {
         Ok(())
     }
 
-    /// Opens a place for reading and writing, see [`Location::open`].
+    /// Opens a place for reading and writing. A missing directory is no error: a write creates it.
     pub fn open(&self, place: &Location) -> Result<SharedStorage> {
         place.open_with(self, Requires::Nothing)
     }
 
-    /// Opens a place for reading, see [`Location::open_existing`].
+    /// Opens a place for reading. A directory that does not exist is [`crate::StorageErrorKind::NotFound`], and a file in its place is
+    /// [`crate::StorageErrorKind::InvalidConfig`]. A cloud reports that at the first call.
     pub fn open_existing(&self, place: &Location) -> Result<SharedStorage> {
         place.open_with(self, Requires::Root)
     }

@@ -33,7 +33,7 @@ use super::object_history::{AzureContainer, Connected, GoogleBucket, S3Bucket};
 use super::sendable::{aws_keys, check_url, header_text};
 use super::sts::{Proof, Role, Sts};
 use super::temporary::end_of_sas;
-use super::{CloudLocation, CloudOptions, Secret, object_lock, profile, regions};
+use super::{CloudLocation, RequestLimits, Secret, object_lock, profile, regions};
 
 type Store = Arc<dyn ObjectStore>;
 
@@ -54,14 +54,13 @@ pub(super) struct Connection {
 /// come in ([`super::http_client`]).
 pub(super) fn secrets_of(place: &CloudLocation, access: &CloudAccess) -> Vec<Secret> {
     let mut secrets = place.secrets();
-    let options = &access.options;
     let given = [
-        &options.s3_access_key,
-        &options.s3_secret_access_key,
-        &options.s3_session_token,
-        &options.gcs_credentials,
-        &options.azure_key,
-        &options.azure_sas,
+        &access.s3_access_key,
+        &access.s3_secret_access_key,
+        &access.s3_session_token,
+        &access.gcs_credentials,
+        &access.azure_key,
+        &access.azure_sas,
     ];
     secrets.extend(given.into_iter().flatten().cloned());
     let container = match &access.aws {
@@ -158,7 +157,7 @@ fn region_of<'a>(s3: &'a S3, access: &'a CloudAccess) -> &'a str {
 
 fn region_that_was_named<'a>(s3: &'a S3, access: &'a CloudAccess) -> Option<&'a str> {
     let own = Some(&*s3.region).filter(|region| !region.is_empty());
-    own.or(access.options.s3_region.as_deref())
+    own.or(access.s3_region.as_deref())
 }
 
 /// The region of the profile, for Amazon's own buckets: other servers have regions of their own.
@@ -169,8 +168,7 @@ fn guessed_region<'a>(s3: &S3, access: &'a CloudAccess) -> Option<&'a str> {
 
 /// See [`CloudLocation::settle_region`].
 pub(super) async fn region_to_settle(s3: &S3, access: &CloudAccess, network: Network) -> String {
-    let options = &access.options;
-    if let Some(region) = &options.s3_region {
+    if let Some(region) = &access.s3_region {
         return region.clone();
     }
     let connector = s3_connector(s3, access, network);
@@ -178,7 +176,7 @@ pub(super) async fn region_to_settle(s3: &S3, access: &CloudAccess, network: Net
         "" => regions::s3(regions::DEFAULT),
         own => own.to_owned(),
     };
-    let client = client_options(&endpoint, options);
+    let client = client_options(&endpoint, &access.limits);
     let told = regions::of_bucket(&endpoint, &s3.bucket, &connector, &client).await;
     told.or_else(|| guessed_region(s3, access).map(str::to_owned))
         .unwrap_or_else(|| regions::DEFAULT.to_owned())
@@ -186,8 +184,7 @@ pub(super) async fn region_to_settle(s3: &S3, access: &CloudAccess, network: Net
 
 /// A connector for S3; its credentials are set once they are known.
 fn s3_connector(s3: &S3, access: &CloudAccess, network: Network) -> Connector {
-    let options = &access.options;
-    let keys = match (s3.access_key.is_empty(), &options.s3_access_key) {
+    let keys = match (s3.access_key.is_empty(), &access.s3_access_key) {
         _ if !s3.role_arn.is_empty() => KeysOf::Service,
         (false, _) => KeysOf::Place,
         (true, Some(_)) => KeysOf::Process,
@@ -215,7 +212,7 @@ pub(super) fn history(
     access: &CloudAccess,
 ) -> object_store::Result<Connected> {
     let network = network_of(place, access);
-    let client = |endpoint: &str| plain_client(endpoint, &network, &access.options);
+    let client = |endpoint: &str| plain_client(endpoint, &network, &access.limits);
     match &place.backend {
         Backend::S3(s3) => Ok(Connected {
             client: client(&s3.endpoint)?,
@@ -265,14 +262,14 @@ pub(super) fn history(
 pub(super) fn plain_client(
     endpoint: &str,
     network: &Network,
-    options: &CloudOptions,
+    limits: &RequestLimits,
 ) -> object_store::Result<HttpClient> {
     let plain = Connector {
         inner: Arc::new(ReqwestConnector::default()),
         network: network.clone(),
         protocol: Protocol::Other,
     };
-    plain.connect(&client_options(endpoint, options))
+    plain.connect(&client_options(endpoint, limits))
 }
 
 pub(super) fn aws(
@@ -293,7 +290,6 @@ fn aws_builder(
     access: &CloudAccess,
     connector: &Connector,
 ) -> object_store::Result<AmazonS3Builder> {
-    let options = &access.options;
     let region = &header_text("the region", region_of(s3, access)).map_err(unusable)?;
     let endpoint = s3_endpoint(s3, region);
     let host = endpoint.clone().unwrap_or_else(|| s3_host(s3, region));
@@ -304,9 +300,9 @@ fn aws_builder(
         .with_virtual_hosted_style_request(!s3.force_path_style)
         // One request an object is what every compatible server understands.
         .with_disable_bulk_delete(true)
-        .with_client_options(client_options(&s3.endpoint, options))
+        .with_client_options(client_options(&s3.endpoint, &access.limits))
         .with_http_connector(connector.clone())
-        .with_retry(retries(options));
+        .with_retry(retries(&access.limits));
     if let Some(endpoint) = endpoint {
         builder = builder.with_endpoint(endpoint);
     }
@@ -324,7 +320,7 @@ fn aws_builder(
             builder = builder.with_config(key.parse::<AmazonS3ConfigKey>()?, value);
         }
     }
-    let keys = match keys_of(s3, options)? {
+    let keys = match keys_of(s3, access)? {
         Some(keys) => Some(keys),
         None => identity_keys(&access.aws)?,
     };
@@ -353,8 +349,8 @@ fn aws_builder(
     Ok(builder)
 }
 
-/// The keys that the place names, or else those of the options.
-fn keys_of(s3: &S3, options: &CloudOptions) -> object_store::Result<Option<AwsCredential>> {
+/// The keys that the place names, or else those of the process.
+fn keys_of(s3: &S3, access: &CloudAccess) -> object_store::Result<Option<AwsCredential>> {
     let own = (!s3.access_key.is_empty()).then(|| {
         aws_keys(
             &s3.access_key,
@@ -363,9 +359,9 @@ fn keys_of(s3: &S3, options: &CloudOptions) -> object_store::Result<Option<AwsCr
         )
     });
     let offered = || {
-        let key_id = options.s3_access_key.as_ref()?.reveal();
-        let secret_key = options.s3_secret_access_key.as_ref()?.reveal();
-        let token = options.s3_session_token.as_ref().map(Secret::reveal);
+        let key_id = access.s3_access_key.as_ref()?.reveal();
+        let secret_key = access.s3_secret_access_key.as_ref()?.reveal();
+        let token = access.s3_session_token.as_ref().map(Secret::reveal);
         Some(aws_keys(key_id, secret_key, token))
     };
     own.or_else(offered).transpose().map_err(unusable)
@@ -401,7 +397,7 @@ fn lent_keys(
             proof: Proof::WebToken(token_file.clone()),
         }))),
         AwsIdentity::Container { url, token } => Some(Arc::new(Lent::new(Agent {
-            client: plain_client(url, &connector.network, &access.options)?,
+            client: plain_client(url, &connector.network, &access.limits)?,
             url: url.clone(),
             token: token.clone(),
         }))),
@@ -411,13 +407,13 @@ fn lent_keys(
 
 /// Where roles are assumed: in the region of this process, which its network reaches, or else in that of the bucket.
 fn sts(access: &CloudAccess, connector: &Connector, region: &str) -> object_store::Result<Sts> {
-    let region = access.options.s3_region.as_deref().unwrap_or(region);
+    let region = access.s3_region.as_deref().unwrap_or(region);
     let endpoint = access
         .sts_endpoint
         .clone()
         .unwrap_or_else(|| regions::sts(region));
     Ok(Sts {
-        client: plain_client(&endpoint, &connector.network, &access.options)?,
+        client: plain_client(&endpoint, &connector.network, &access.limits)?,
         endpoint,
         region: region.to_owned(),
     })
@@ -453,7 +449,6 @@ pub(super) fn google(
     access: &CloudAccess,
     network: Network,
 ) -> object_store::Result<GoogleCloudStorage> {
-    let options = &access.options;
     let connector = Connector {
         inner: Arc::new(ReadsListings),
         network,
@@ -461,22 +456,23 @@ pub(super) fn google(
     };
     let mut builder = GoogleCloudStorageBuilder::new()
         .with_bucket_name(&gcs.bucket)
-        .with_client_options(client_options(&gcs.endpoint, options))
+        .with_client_options(client_options(&gcs.endpoint, &access.limits))
         .with_http_connector(connector.clone())
-        .with_retry(retries(options));
+        .with_retry(retries(&access.limits));
     if !gcs.endpoint.is_empty() {
         let base = google_base(gcs);
         check_url("the endpoint", base).map_err(unusable)?;
         builder = builder.with_base_url(base);
     }
     let own = Some(&*gcs.credentials_blob).filter(|blob| !blob.is_empty());
-    let given = own.or(options.gcs_credentials.as_ref().map(Secret::reveal));
+    let given = own.or(access.gcs_credentials.as_ref().map(Secret::reveal));
     match (given, &access.google) {
-        (Some(text), _) => with_google_file(builder, text, &connector, options)?,
+        (Some(text), _) => with_google_file(builder, text, &connector, &access.limits)?,
         (None, GoogleIdentity::File(file)) => {
-            let (unnamed, options) = (builder.clone(), options.clone());
+            let unnamed = builder.clone();
+            let limits = access.limits;
             let build = move |text: &str| -> object_store::Result<GcpCredentialProvider> {
-                let named = with_google_file(unnamed.clone(), text, &connector, &options)?;
+                let named = with_google_file(unnamed.clone(), text, &connector, &limits)?;
                 Ok(named.build()?.credentials().clone())
             };
             builder.with_credentials(Arc::new(FromFile::open(file, Box::new(build))?))
@@ -498,12 +494,12 @@ fn with_google_file(
     builder: GoogleCloudStorageBuilder,
     text: &str,
     connector: &Connector,
-    options: &CloudOptions,
+    limits: &RequestLimits,
 ) -> object_store::Result<GoogleCloudStorageBuilder> {
     Ok(match Kind::of(text).map_err(unusable)? {
         Kind::ServiceAccount => builder.with_service_account_key(text),
         Kind::User(login) => builder.with_credentials(Arc::new(Lent::new(User {
-            client: plain_client(&login.token_uri, &connector.network, options)?,
+            client: plain_client(&login.token_uri, &connector.network, limits)?,
             login,
         }))),
     })
@@ -511,7 +507,7 @@ fn with_google_file(
 
 fn azure_account<'a>(azure: &'a AzureBlobStorage, access: &'a CloudAccess) -> Option<&'a String> {
     let own = Some(&azure.account_name).filter(|account| !account.is_empty());
-    own.or(access.options.azure_account.as_ref())
+    own.or(access.azure_account.as_ref())
 }
 
 fn microsoft(
@@ -519,11 +515,10 @@ fn microsoft(
     access: &CloudAccess,
     network: Network,
 ) -> object_store::Result<MicrosoftAzureBuilder> {
-    let options = &access.options;
     let mut builder = MicrosoftAzureBuilder::new()
         .with_container_name(&azure.bucket)
-        .with_client_options(client_options(&azure.endpoint, options))
-        .with_retry(retries(options));
+        .with_client_options(client_options(&azure.endpoint, &access.limits))
+        .with_retry(retries(&access.limits));
     if let Some(account) = azure_account(azure, access) {
         let account = header_text("the name of the storage account", account).map_err(unusable)?;
         if azure.endpoint.is_empty() {
@@ -547,12 +542,12 @@ fn microsoft(
         }
     };
     let mut ended = None;
-    if let Some(sas) = given(&azure.access_sig, &options.azure_sas) {
+    if let Some(sas) = given(&azure.access_sig, &access.azure_sas) {
         let keys = if own { KeysOf::Place } else { KeysOf::Process };
         ended = end_of_sas(&sas).map(|at| SasEnd { at, keys });
         let sas = sas.trim_start_matches('?').to_owned();
         builder = builder.with_config(AzureConfigKey::SasKey, sas);
-    } else if let Some(key) = given(&azure.shared_key, &options.azure_key) {
+    } else if let Some(key) = given(&azure.shared_key, &access.azure_key) {
         builder = builder.with_access_key(key);
     } else {
         builder = with_azure_identity(builder, &access.azure)?;
@@ -605,24 +600,24 @@ fn with_azure_identity(
     })
 }
 
-fn client_options(endpoint: &str, options: &CloudOptions) -> ClientOptions {
+fn client_options(endpoint: &str, limits: &RequestLimits) -> ClientOptions {
     let scheme = endpoint.split_once("://").map_or("", |(scheme, _)| scheme);
     ClientOptions::new()
         // Only where the endpoint says so.
         .with_allow_http(scheme.eq_ignore_ascii_case("http"))
-        .with_timeout(options.request_timeout)
-        .with_connect_timeout(options.connect_timeout)
+        .with_timeout(limits.request_timeout)
+        .with_connect_timeout(limits.connect_timeout)
         .with_pool_idle_timeout(IDLE_TIMEOUT)
 }
 
-fn retries(options: &CloudOptions) -> RetryConfig {
+fn retries(limits: &RequestLimits) -> RetryConfig {
     RetryConfig {
         backoff: BackoffConfig {
             max_backoff: Duration::from_secs(10),
             ..Default::default()
         },
-        max_retries: options.max_retries,
-        retry_timeout: options.retry_timeout,
+        max_retries: limits.max_retries,
+        retry_timeout: limits.retry_timeout,
     }
 }
 
@@ -639,7 +634,7 @@ mod tests {
             ("https://h", "false"),
             ("", "false"),
         ] {
-            let options = client_options(endpoint, &CloudOptions::default());
+            let options = client_options(endpoint, &RequestLimits::default());
             let allows = options.get_config_value(&ClientConfigKey::AllowHttp);
             assert_eq!(allows.as_deref(), Some(allowed), "{endpoint}");
         }

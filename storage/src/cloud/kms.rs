@@ -71,12 +71,12 @@ impl Kms {
     /// Sends nothing yet. Credentials in `key` take precedence over those of the process.
     pub fn open(key: &MasterKeyKms, access: &CloudAccess) -> Result<Self, KmsError> {
         let mut access = access.clone();
-        access.options.request_timeout = TIMEOUT;
+        access.limits.request_timeout = TIMEOUT;
         let given = key.aws_kms.clone().unwrap_or_default();
         let own = [
             Some(Secret::new(given.secret_access_key.clone())),
-            access.options.s3_secret_access_key.clone(),
-            access.options.s3_session_token.clone(),
+            access.s3_secret_access_key.clone(),
+            access.s3_session_token.clone(),
         ];
         let secrets: Vec<_> = own.into_iter().flatten().collect();
         let unusable = |error: object_store::Error| KmsError {
@@ -109,7 +109,7 @@ impl Kms {
                     .as_ref()
                     .filter(|google| !google.credential.is_empty())
                 {
-                    access.options.gcs_credentials = None;
+                    access.gcs_credentials = None;
                     access.google = GoogleIdentity::File(PathBuf::from(&google.credential));
                 }
                 let place = Gcs {
@@ -136,7 +136,7 @@ impl Kms {
             own => own.to_owned(),
         };
         let client =
-            connect::plain_client(&endpoint, &access.network, &access.options).map_err(unusable)?;
+            connect::plain_client(&endpoint, &access.network, &access.limits).map_err(unusable)?;
         Ok(Kms {
             client,
             endpoint,

@@ -10,7 +10,7 @@
 //! Who asks is decided in `variables` and `connect`; keys that end are renewed by `lender`; what a refusal
 //! means is told by `http_client`.
 //!
-//! Invariant: no secret of a place or of the options is in any `Debug`, `Display` or error
+//! Invariant: no secret of a place or of the access is in any `Debug`, `Display` or error
 //! ([`crate::redact`]).
 
 mod access;
@@ -32,6 +32,7 @@ mod http_client;
 mod kms;
 #[cfg(feature = "cloud")]
 mod lender;
+mod limits;
 #[cfg(feature = "cloud")]
 mod listing;
 // Without a cloud its settings are read, and nobody connects.
@@ -56,7 +57,6 @@ mod variables;
 
 use std::fmt;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use percent_encoding::utf8_percent_encode;
 use pitr_proto::backup::StorageBackend;
@@ -69,6 +69,7 @@ pub use connection_pool::ConnectionPool;
 pub use credentials::{has_credentials, without_credentials};
 #[cfg(feature = "cloud")]
 pub use kms::{Kms, KmsError};
+pub use limits::RequestLimits;
 pub use network::{Network, Proxies};
 #[cfg(feature = "cloud")]
 pub use object_history::{ListedObject, ObjectHistory, Retention, Visibility};
@@ -79,56 +80,6 @@ pub(crate) use url::parse;
 use crate::error::{Context, StorageErrorKind};
 use crate::location::IN_PATH;
 use crate::{Result, SharedStorage};
-
-/// What the caller's environment offers, and how patient requests are. Credentials are used where
-/// the place has none of its own.
-#[derive(Clone, Debug)]
-pub struct CloudOptions {
-    /// `AWS_ACCESS_KEY_ID` and the two that belong to it.
-    pub s3_access_key: Option<Secret>,
-    /// `AWS_SECRET_ACCESS_KEY`.
-    pub s3_secret_access_key: Option<Secret>,
-    /// `AWS_SESSION_TOKEN`.
-    pub s3_session_token: Option<Secret>,
-    /// `AWS_REGION`.
-    pub s3_region: Option<String>,
-    /// `GOOGLE_APPLICATION_CREDENTIALS_JSON`: the content of a file as `GOOGLE_APPLICATION_CREDENTIALS` names it, for Kubernetes Secrets.
-    pub gcs_credentials: Option<Secret>,
-    /// `AZURE_STORAGE_ACCOUNT`.
-    pub azure_account: Option<String>,
-    /// `AZURE_STORAGE_KEY`.
-    pub azure_key: Option<Secret>,
-    /// `AZURE_STORAGE_SAS_TOKEN`.
-    pub azure_sas: Option<Secret>,
-    /// One request, from the first byte sent to the last one received.
-    pub request_timeout: Duration,
-    /// Only its connection.
-    pub connect_timeout: Duration,
-    /// How often a request is repeated that failed for throttling, a server error or a broken
-    /// connection; the delays between grow from 100 ms to 10 s.
-    pub max_retries: usize,
-    /// No repetition begins later than this after the first attempt.
-    pub retry_timeout: Duration,
-}
-
-impl Default for CloudOptions {
-    fn default() -> Self {
-        Self {
-            s3_access_key: None,
-            s3_secret_access_key: None,
-            s3_session_token: None,
-            s3_region: None,
-            gcs_credentials: None,
-            azure_account: None,
-            azure_key: None,
-            azure_sas: None,
-            request_timeout: Duration::from_secs(120),
-            connect_timeout: Duration::from_secs(10),
-            max_retries: 5,
-            retry_timeout: Duration::from_secs(60),
-        }
-    }
-}
 
 /// A bucket or container, a prefix in it, and how it is reached.
 #[derive(Clone, PartialEq)]

@@ -18,6 +18,7 @@ pub(super) mod transport;
 use std::io;
 use std::ops::Range;
 use std::sync::Arc;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -40,7 +41,7 @@ use crate::error::{Context, StorageErrorKind};
 use crate::object_reader::ObjectReader;
 use crate::payload::MAX_BUFFERED;
 use crate::redact::{Secret, scrub};
-use crate::{ObjectInfo, ObjectVersion, Payload, Result, Storage, StorageError, name};
+use crate::{ObjectInfo, ObjectVersion, Payload, Result, SharedKeys, Storage, StorageError, name};
 
 /// Bytes of a part but the last one. S3 allows 5 MiB to 5 GiB.
 const PART: u64 = 8 << 20;
@@ -76,7 +77,7 @@ impl CloudStorage {
                 uri,
             },
             listing: built.listing,
-            lanes: Arc::new(Lanes::new(access.options.request_timeout)),
+            lanes: Arc::new(Lanes::new(access.limits.request_timeout)),
             conditions: match &place.backend {
                 Backend::S3(s3) if !object_lock::is_amazon(s3) => Conditions::default(),
                 _ => Conditions::documented(),
@@ -301,6 +302,14 @@ impl Storage for CloudStorage {
 
     fn uri(&self) -> String {
         self.objects.uri.clone()
+    }
+
+    async fn remove_leftovers(&self, _older_than: Duration) -> Result<u64> {
+        Ok(0)
+    }
+
+    fn keys(&self) -> Option<SharedKeys> {
+        None
     }
 }
 

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use super::access::{AwsIdentity, AzureIdentity, CloudAccess, GoogleIdentity, Token};
 use super::network::{Network, Proxies};
 use super::profile::{self, Files};
-use super::{CloudOptions, Secret};
+use super::{RequestLimits, Secret};
 
 /// Gives a variable that is set and not empty, without the whitespace around it: what comes from a file or a Kubernetes
 /// Secret mostly ends with a line break.
@@ -35,17 +35,15 @@ impl CloudAccess {
             other => other,
         };
         Self {
-            options: CloudOptions {
-                s3_access_key: secret("AWS_ACCESS_KEY_ID"),
-                s3_secret_access_key: secret("AWS_SECRET_ACCESS_KEY"),
-                s3_session_token: secret("AWS_SESSION_TOKEN"),
-                s3_region: text("AWS_REGION").or_else(|| text("AWS_DEFAULT_REGION")),
-                gcs_credentials: secret("GOOGLE_APPLICATION_CREDENTIALS_JSON"),
-                azure_account: text("AZURE_STORAGE_ACCOUNT"),
-                azure_key: secret("AZURE_STORAGE_KEY"),
-                azure_sas: secret("AZURE_STORAGE_SAS_TOKEN"),
-                ..CloudOptions::default()
-            },
+            s3_access_key: secret("AWS_ACCESS_KEY_ID"),
+            s3_secret_access_key: secret("AWS_SECRET_ACCESS_KEY"),
+            s3_session_token: secret("AWS_SESSION_TOKEN"),
+            s3_region: text("AWS_REGION").or_else(|| text("AWS_DEFAULT_REGION")),
+            gcs_credentials: secret("GOOGLE_APPLICATION_CREDENTIALS_JSON"),
+            azure_account: text("AZURE_STORAGE_ACCOUNT"),
+            azure_key: secret("AZURE_STORAGE_KEY"),
+            azure_sas: secret("AZURE_STORAGE_SAS_TOKEN"),
+            limits: RequestLimits::default(),
             aws: aws(text).unwrap_or_else(AwsIdentity::Unusable),
             given_place: None,
             azure,
@@ -116,7 +114,7 @@ fn lacks(given: &[&str], missing: &str) -> String {
 }
 
 fn aws(text: Read<'_>) -> Result<AwsIdentity, String> {
-    // Their values are among the options, and win over every identity.
+    // Their values are among the keys, and win over every identity.
     let keys = together(text, ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"])?;
     if keys.is_some() {
         return Ok(AwsIdentity::Machine);

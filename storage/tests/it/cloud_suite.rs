@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use axum::http::Method;
 use bytes::Bytes;
 use pitr_proto::backup::storage_backend::Backend;
-use pitr_storage::cloud::{CloudOptions, Secret};
+use pitr_storage::cloud::{CloudAccess, Secret};
 use pitr_storage::{Location, Result, SharedStorage, StorageError, StorageErrorKind};
 
 use crate::clouds::scripted::nobody;
@@ -93,13 +93,9 @@ async fn the_suite_finds_every_mistake_that_a_server_can_make() {
         for mistake in MISTAKES {
             let server = CloudServer::start(dialect).await;
             server.make(mistake);
-            let storage = server.open_with(
-                &server.url("p", ""),
-                CloudOptions {
-                    max_retries: 0,
-                    ..impatient()
-                },
-            );
+            let mut access = impatient();
+            access.limits.max_retries = 0;
+            let storage = server.open_with(&server.url("p", ""), access);
             let passed = tokio::spawn(conformance(storage)).await.is_ok();
             assert!(!passed, "{dialect:?}: {mistake:?} was not found");
         }
@@ -168,11 +164,9 @@ async fn what_keeps_failing_is_told_as_transient_and_names_object_and_place() {
 async fn a_server_that_never_answers_is_given_up_in_time() {
     for dialect in DIALECTS {
         let (server, _) = with_an_object(dialect).await;
-        let hasty = CloudOptions {
-            request_timeout: Duration::from_millis(150),
-            max_retries: 1,
-            ..CloudOptions::default()
-        };
+        let mut hasty = CloudAccess::default();
+        hasty.limits.request_timeout = Duration::from_millis(150);
+        hasty.limits.max_retries = 1;
         let storage = server.open_with(&server.url("logs/a b", ""), hasty);
         server.fail(&all_methods(), Trouble::Silence, u32::MAX);
         let began = Instant::now();
@@ -278,14 +272,13 @@ async fn refused_callers_and_missing_buckets_are_told_apart_for_every_call() {
         let options = match dialect {
             Dialect::Gcs => {
                 let other = gcs::account_key().replace("canary42.iam", "other.iam");
-                CloudOptions {
-                    gcs_credentials: Some(Secret::new(other)),
-                    ..impatient()
-                }
+                let mut access = impatient();
+                access.gcs_credentials = Some(Secret::new(other));
+                access
             }
             _ => impatient(),
         };
-        let stranger = Location::parse(&stranger).unwrap().open(&options).unwrap();
+        let stranger = options.open(&Location::parse(&stranger).unwrap()).unwrap();
         for (call, told) in every_call(&stranger).await {
             let error = told.unwrap_err();
             let kind = StorageErrorKind::PermissionDenied;
@@ -441,11 +434,9 @@ async fn a_shared_access_signature_goes_out_as_it_was_given_and_is_never_shown()
             azure::ACCOUNT,
             azure::ACCOUNT
         );
-        let options = CloudOptions {
-            azure_sas: Some(Secret::new(spelling)),
-            ..impatient()
-        };
-        let storage = Location::parse(&url).unwrap().open(&options).unwrap();
+        let mut options = impatient();
+        options.azure_sas = Some(Secret::new(spelling));
+        let storage = options.open(&Location::parse(&url).unwrap()).unwrap();
         storage.put("a b.log", "data".into()).await.unwrap();
         assert_eq!(storage.get_range("a b.log", 1..3).await.unwrap(), "at");
         assert_eq!(storage.list("").await.unwrap().len(), 1);
@@ -511,12 +502,10 @@ async fn a_slash_behind_the_endpoint_changes_nothing() {
             Backend::AzureBlobStorage(azure) => azure.endpoint.push('/'),
             other => panic!("{other:?}"),
         }
-        let options = CloudOptions {
-            gcs_credentials: Some(Secret::new(gcs::account_key().to_owned())),
-            ..impatient()
-        };
+        let mut options = impatient();
+        options.gcs_credentials = Some(Secret::new(gcs::account_key().to_owned()));
         let storage = Location::from_backend(&message).unwrap();
-        let storage = storage.open(&options).unwrap();
+        let storage = options.open(&storage).unwrap();
         let listed = storage.list("").await.unwrap();
         assert_eq!(listed.len(), 1, "{dialect:?}");
         storage.put("b.log", "x".into()).await.unwrap();

@@ -2,6 +2,7 @@
 
 use pitr_proto::backup::storage_backend::Backend;
 use pitr_proto::backup::{AzureBlobStorage, AzureCustomerKey, Gcs, S3, StorageBackend};
+use pitr_storage::cloud::CloudAccess;
 use pitr_storage::redact::{Secret, redact_url, scrub};
 use pitr_storage::{Location, StorageErrorKind, backend_of_url, open_url};
 use proptest::prelude::*;
@@ -184,7 +185,7 @@ fn all_words(backend: Backend) -> String {
     match Location::from_backend(&backend) {
         Err(error) => format!("{error} {error:?}"),
         Ok(location) => {
-            let opened = match location.open(&Default::default()) {
+            let opened = match CloudAccess::default().open(&location) {
                 Ok(storage) => storage.uri(),
                 Err(error) => format!("{error} {error:?}"),
             };
@@ -230,7 +231,7 @@ proptest! {
     ) {
         let url = format!("{scheme}://b/p?{before}{key}={secret}");
         let words = match Location::parse(&url) {
-            Ok(location) => match location.open(&Default::default()) {
+            Ok(location) => match CloudAccess::default().open(&location) {
                 Ok(storage) => format!("{location:?} {}", storage.uri()),
                 Err(error) => format!("{location:?} {error} {error:?}"),
             },

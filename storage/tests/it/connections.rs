@@ -60,7 +60,7 @@ impl Server {
             "AWS_SECRET_ACCESS_KEY" => Some("secret".to_owned()),
             _ => None,
         });
-        access.options.request_timeout = request_timeout;
+        access.limits.request_timeout = request_timeout;
         access.network.connections = Some(self.pool.clone());
         let storage = access.open(&Location::parse(&self.url).unwrap()).unwrap();
         storage.put_new("a", Bytes::new().into()).await.unwrap();

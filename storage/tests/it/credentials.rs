@@ -32,8 +32,8 @@ type Settings = BTreeMap<&'static str, String>;
 /// What a process finds in these variables, and in none of this one.
 fn access(variables: &Settings) -> CloudAccess {
     let mut access = CloudAccess::from_variables(&|name| variables.get(name).cloned());
-    access.options.max_retries = 0;
-    access.options.retry_timeout = impatient().retry_timeout;
+    access.limits.max_retries = 0;
+    access.limits.retry_timeout = impatient().limits.retry_timeout;
     access
 }
 
@@ -152,7 +152,7 @@ async fn no_option_of_a_url_ends_the_process() {
         ("IDENTITY_ENDPOINT", endpoint),
     ]);
     let mut access = access(&variables);
-    access.options.gcs_credentials = Some(Secret::new(gcs::account_key().to_owned()));
+    access.gcs_credentials = Some(Secret::new(gcs::account_key().to_owned()));
     let s3 = settings([
         ("endpoint", endpoint),
         ("access-key", "k"),
@@ -301,7 +301,7 @@ async fn no_answer_of_a_service_that_lends_credentials_ends_the_process() {
             "token_uri": endpoint,
         });
         let mut google = access(&Settings::new());
-        google.options.gcs_credentials = Some(Secret::new(login.to_string()));
+        google.gcs_credentials = Some(Secret::new(login.to_string()));
         let _ = write(&url("gcs", &settings([("endpoint", endpoint)])), &google).await;
     }
 }

@@ -17,8 +17,8 @@ fn access(variables: &[(&str, &str)]) -> CloudAccess {
     let variables: BTreeMap<_, _> = variables.iter().copied().collect();
     let read = |name: &str| variables.get(name).map(|value| (*value).to_owned());
     let mut access = CloudAccess::from_variables(&read);
-    access.options.max_retries = impatient().max_retries;
-    access.options.retry_timeout = impatient().retry_timeout;
+    access.limits.max_retries = impatient().limits.max_retries;
+    access.limits.retry_timeout = impatient().limits.retry_timeout;
     access
 }
 

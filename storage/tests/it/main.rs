@@ -18,4 +18,3 @@ mod s3;
 mod servers;
 mod shared_folders;
 mod slow_lines;
-mod wrappers;

@@ -23,8 +23,8 @@ fn open(url: &str, variables: &[(&str, &str)], ca: Option<&Path>) -> SharedStora
         found.map(|(_, value)| (*value).to_owned())
     };
     let mut access = CloudAccess::from_variables(&read);
-    access.options.max_retries = 0;
-    access.options.retry_timeout = impatient().retry_timeout;
+    access.limits.max_retries = 0;
+    access.limits.retry_timeout = impatient().limits.retry_timeout;
     access.network.ca_path = ca.map(Path::to_owned);
     access.open(&Location::parse(url).unwrap()).unwrap()
 }

@@ -2,7 +2,7 @@
 
 use axum::http::{Method, StatusCode};
 use axum::response::{IntoResponse, Response};
-use pitr_storage::cloud::{CloudAccess, CloudOptions, Secret};
+use pitr_storage::cloud::Secret;
 use pitr_storage::{Location, SharedStorage, StorageErrorKind};
 
 use crate::clouds::scripted::Scripted;
@@ -23,7 +23,7 @@ fn without_words(asked: &Asked, answer: Response) -> Response {
 
 fn open(server: &Scripted, more: &str) -> SharedStorage {
     let url = format!("s3://bucket/p?endpoint={}{more}", server.endpoint);
-    Location::parse(&url).unwrap().open(&impatient()).unwrap()
+    impatient().open(&Location::parse(&url).unwrap()).unwrap()
 }
 
 const KEYS: &str = "&access-key=a&secret-access-key=canary42&session-token=toktoktok";
@@ -60,12 +60,10 @@ async fn keys_of_the_environment_that_have_ended_are_not_said_to_be_the_urls() {
     let server = Scripted::start(|a| without_words(a, word(400, "ExpiredToken"))).await;
     let secret = |text: &str| Some(Secret::new(text.to_owned()));
     let url = format!("s3://bucket/p?endpoint={}", server.endpoint);
-    let options = CloudOptions {
-        s3_access_key: secret("a"),
-        s3_secret_access_key: secret("canary42"),
-        ..impatient()
-    };
-    let storage = Location::parse(&url).unwrap().open(&options).unwrap();
+    let mut options = impatient();
+    options.s3_access_key = secret("a");
+    options.s3_secret_access_key = secret("canary42");
+    let storage = options.open(&Location::parse(&url).unwrap()).unwrap();
     let text = storage.head("a").await.unwrap_err().to_string();
     assert!(text.contains("environment of this process"), "{text}");
 }
@@ -124,9 +122,8 @@ async fn a_shared_access_signature_that_has_ended_is_told_with_its_end() {
         )
     };
     let open = |end| {
-        Location::parse(&url(end))
-            .unwrap()
-            .open(&impatient())
+        impatient()
+            .open(&Location::parse(&url(end)).unwrap())
             .unwrap()
     };
     let error = open("2020-01-02").head("a").await.unwrap_err().to_string();
@@ -148,8 +145,8 @@ async fn the_region_of_a_task_is_the_urls_the_environments_or_the_one_that_the_s
     let silent = Scripted::start(|_| StatusCode::OK.into_response()).await;
     let settle = async |server: &Scripted, more: &str, region: Option<&str>| {
         let url = format!("s3://bucket/p?endpoint={}{more}", server.endpoint);
-        let mut access = CloudAccess::from(impatient());
-        access.options.s3_region = region.map(str::to_owned);
+        let mut access = impatient();
+        access.s3_region = region.map(str::to_owned);
         let Location::Cloud(mut place) = Location::parse(&url).unwrap() else {
             panic!("{url}")
         };

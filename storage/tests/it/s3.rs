@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use axum::http::Method;
 use bytes::Bytes;
-use pitr_storage::cloud::{CloudOptions, Secret};
+use pitr_storage::cloud::{CloudAccess, Secret};
 use pitr_storage::{Payload, SharedStorage, StorageErrorKind};
 
 use crate::clouds::{CloudServer, Dialect, Mistake, Trouble, impatient, s3};
@@ -74,7 +74,7 @@ async fn a_cancelled_upload_is_aborted() {
     let big: Bytes = vec![7; (16 << 20) + 5].into();
     for dialect in [Dialect::S3, Dialect::Gcs] {
         let server = CloudServer::start(dialect).await;
-        let storage = server.open_with(&server.url("p", ""), CloudOptions::default());
+        let storage = server.open_with(&server.url("p", ""), CloudAccess::default());
         server.fail(&[Method::PUT], Trouble::Status(503), 1000);
         let data = big.clone();
         let put = tokio::spawn(async move { storage.put("big.log", data.into()).await });
@@ -175,11 +175,9 @@ async fn a_server_that_ignores_if_match_replaces_nothing() {
 async fn credentials_of_the_caller_are_used_where_the_place_has_none() {
     let server = start().await;
     let url = format!("s3://bucket?endpoint={}", server.endpoint);
-    let options = CloudOptions {
-        s3_access_key: Some(Secret::new(s3::KEY_ID.into())),
-        s3_secret_access_key: Some(Secret::new(s3::SECRET.into())),
-        ..impatient()
-    };
+    let mut options = impatient();
+    options.s3_access_key = Some(Secret::new(s3::KEY_ID.into()));
+    options.s3_secret_access_key = Some(Secret::new(s3::SECRET.into()));
     let storage = server.open_with(&url, options.clone());
     storage.put("a", "x".into()).await.unwrap();
     assert_eq!(server.keys(), ["a"]);

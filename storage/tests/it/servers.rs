@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use pitr_storage::cloud::{CloudOptions, Secret};
+use pitr_storage::cloud::{CloudAccess, Secret};
 use pitr_storage::{Location, SharedStorage, StorageErrorKind};
 use pitr_test_support::proxy::{Line, Proxy};
 use pitr_test_support::storage_servers::{ENDED_SIGNATURE, KEY, Peer, SIGNATURE, StorageServer};
@@ -14,11 +14,9 @@ use crate::conformance::conformance;
 const LATENCY: Duration = Duration::from_millis(50);
 
 fn open(url: &str) -> SharedStorage {
-    let options = CloudOptions {
-        gcs_credentials: Some(Secret::new(gcs::account_key().to_owned())),
-        ..CloudOptions::default()
-    };
-    Location::parse(url).unwrap().open(&options).unwrap()
+    let mut options = CloudAccess::default();
+    options.gcs_credentials = Some(Secret::new(gcs::account_key().to_owned()));
+    options.open(&Location::parse(url).unwrap()).unwrap()
 }
 
 fn start(peer: Peer) -> StorageServer {

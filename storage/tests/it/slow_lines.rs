@@ -7,18 +7,16 @@ use axum::http::Method;
 use bytes::Bytes;
 use futures::future::join_all;
 use pitr_storage::SharedStorage;
-use pitr_storage::cloud::CloudOptions;
+use pitr_storage::cloud::CloudAccess;
 
 use crate::clouds::{CloudServer, DIALECTS, Dialect, Trouble};
 
 const TIME_OUT: Duration = Duration::from_secs(2);
 
 fn open(server: &CloudServer) -> SharedStorage {
-    let options = CloudOptions {
-        request_timeout: TIME_OUT,
-        retry_timeout: TIME_OUT / 2,
-        ..CloudOptions::default()
-    };
+    let mut options = CloudAccess::default();
+    options.limits.request_timeout = TIME_OUT;
+    options.limits.retry_timeout = TIME_OUT / 2;
     server.open_with(&server.url("p", ""), options)
 }
 

@@ -7,7 +7,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use parking_lot::Mutex;
-use pitr_env::{Random, Spawn, Step, Worker};
+use pitr_budget::MemoryBudget;
+use pitr_env::{Env, Random, Spawn, Step, Worker};
 use uuid::Uuid;
 
 /// See the module.
@@ -19,19 +20,17 @@ pub struct Process {
 
 impl Process {
     /// The environment of a command.
-    pub fn env(self: &Arc<Self>) -> pitr_archive::Env {
-        pitr_archive::Env {
-            spawner: self.clone(),
-            random: self.clone(),
-            ..pitr_archive::Env::default()
-        }
+    pub fn env(self: &Arc<Self>) -> Env {
+        let mut env = Env::default();
+        env.spawner = self.clone();
+        env.random = self.clone();
+        env
     }
 
     /// The environment of a writer of the log.
-    pub fn writer_env(self: &Arc<Self>) -> pitr_observer::Env {
-        let registry = prometheus::Registry::new();
-        let mut env = pitr_observer::Env::with_registry(&registry, 64 << 20).unwrap();
-        (env.spawner, env.random) = (self.clone(), self.clone());
+    pub fn writer_env(self: &Arc<Self>) -> Env {
+        let mut env = self.env();
+        env.budget = MemoryBudget::new(64 << 20);
         env
     }
 

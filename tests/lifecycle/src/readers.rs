@@ -12,7 +12,7 @@ use pitr_foundation::ranges;
 use pitr_operations::past::{self, Access, PastData};
 use pitr_operations::verification;
 use pitr_restore_worker::restore::Versions;
-use pitr_restore_worker::{RestoreOptions, plan_point, restore_onto};
+use pitr_restore_worker::{RestoreOptions, plan_point, restore};
 use pitr_timeline::recovery_window::ArchiveFacts;
 use pitr_timeline::{
     Begin, CheckedState, KeySelection, LogSource, Purpose, When, Writing, assessment,
@@ -201,7 +201,7 @@ impl World {
         for (keys, facts) in [(Selection::All, facts), (Selection::Part, of_part)] {
             for &at in self.times.iter().filter(|at| **at >= oracle.retained_from) {
                 let (verdict, expected) =
-                    (facts.at(at), oracle.worst(keys, at, &Default::default()));
+                    (facts.judge(at), oracle.worst(keys, at, &Default::default()));
                 let quality = match verdict.grade {
                     Grade::Exact => Quality::Exact,
                     Grade::Unproven => Quality::Unproven,
@@ -229,15 +229,7 @@ impl World {
             let archive = Archive::open(self.shared(), env.clone()).await?;
             let point = plan_point(&archive, question.time, &self.tables, &self.temp_dir()).await?;
             let options = RestoreOptions::new(self.temp_dir(), Arc::new(target.clone()), env);
-            restore_onto(
-                point.base.as_ref(),
-                &point.plan,
-                self.shared(),
-                &target,
-                options,
-                Arc::default(),
-            )
-            .await?;
+            restore(&point, self.shared(), &target, options, Arc::default()).await?;
             let warnings = point.verdict.gaps().map(|gap| {
                 gap.cause
                     .change()

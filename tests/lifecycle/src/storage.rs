@@ -6,6 +6,7 @@ use std::hash::{DefaultHasher, Hasher};
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -14,7 +15,8 @@ use pitr_format::catalog::{self, CATALOG_DIR, CURRENT, Catalog};
 use pitr_format::claim::CLAIM_DIR;
 use pitr_format::object_name::{META_DIR, MetaName};
 use pitr_storage::{
-    ObjectInfo, ObjectVersion, Payload, Result, Storage, StorageError, StorageErrorKind, size_limit,
+    ObjectInfo, ObjectVersion, Payload, Result, SharedKeys, Storage, StorageError,
+    StorageErrorKind, folders_by_listing, size_limit,
 };
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
@@ -444,5 +446,21 @@ impl Storage for ModelStorage {
 
     fn uri(&self) -> String {
         format!("model://{}", self.name)
+    }
+
+    async fn replace(&self, path: &str, _expected: &[u8], _data: Payload) -> Result<()> {
+        Err(StorageError::no_replace(path, self.uri()))
+    }
+
+    async fn folders(&self) -> Result<Vec<String>> {
+        folders_by_listing(self).await
+    }
+
+    async fn remove_leftovers(&self, _older_than: Duration) -> Result<u64> {
+        Ok(0)
+    }
+
+    fn keys(&self) -> Option<SharedKeys> {
+        None
     }
 }

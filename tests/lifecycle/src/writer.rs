@@ -87,9 +87,10 @@ impl Writer {
             shards: 1,
             encoders: 1,
             queue_events: 16,
+            cipher,
             ..ObserverConfig::default()
         };
-        let observer = Observer::start_with_cipher(one_of_each, env, ranges, cipher)?;
+        let observer = Observer::start(one_of_each, env, ranges)?;
         let region = RegionMeta {
             id: 1,
             conf_ver: 1,

@@ -2,13 +2,17 @@
 
 use std::ops::Range;
 use std::sync::Arc;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use pitr_format::{Class, Ts};
 use pitr_observer::{FlushTable, ProgressSink, RegionProgress, SinkError};
-use pitr_storage::{ObjectInfo, Payload, Storage, StorageError, StorageErrorKind};
+use pitr_storage::{
+    ObjectInfo, ObjectVersion, Payload, SharedKeys, Storage, StorageError, StorageErrorKind,
+    folders_by_listing,
+};
 
 use crate::calls::{Calls, Reply, Request};
 use crate::node::{Board, TableLine};
@@ -117,6 +121,39 @@ impl Storage for SimStorage {
 
     fn uri(&self) -> String {
         URI.to_owned()
+    }
+
+    async fn list_versions(&self, prefix: &str) -> Result<Vec<ObjectVersion>, StorageError> {
+        let listed = self.list(prefix).await?.into_iter();
+        Ok(listed
+            .map(|object| ObjectVersion {
+                object,
+                version: None,
+            })
+            .collect())
+    }
+
+    async fn list_after(
+        &self,
+        prefix: &str,
+        after: &str,
+        _most: usize,
+    ) -> Result<Vec<ObjectVersion>, StorageError> {
+        let mut listed = self.list_versions(prefix).await?;
+        listed.retain(|listed| listed.object.path.as_str() > after);
+        Ok(listed)
+    }
+
+    async fn folders(&self) -> Result<Vec<String>, StorageError> {
+        folders_by_listing(self).await
+    }
+
+    async fn remove_leftovers(&self, _older_than: Duration) -> Result<u64, StorageError> {
+        Ok(0)
+    }
+
+    fn keys(&self) -> Option<SharedKeys> {
+        None
     }
 }
 

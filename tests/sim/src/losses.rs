@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use pitr_archive::Archive;
+use pitr_archive::Env;
 use pitr_archive::coverage::{Completeness, Coverage, prove, prove_scope};
-use pitr_archive::env::Env;
 use pitr_archive::plan::{Window, plan_with_scope};
 use pitr_format::chain::{ChainLink, ChainNote};
 use pitr_format::meta::{decode_metadata, encode_metadata, file_groups};

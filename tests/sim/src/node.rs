@@ -9,12 +9,12 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use parking_lot::Mutex;
+use pitr_format::frontier::RangeProgress;
 use pitr_format::{EncodedRange, Ts};
 use pitr_observer::log_writer::{StepError, WriteError};
 use pitr_observer::{
     Env, FlushSchedule, FlushedProof, Flusher, FlusherConfig, Generation, LogHost, LogWriter,
-    Observer, ObserverConfig, ObserverHandle, Publisher, PublisherConfig, RangeProgress,
-    SharedFrontier,
+    Observer, ObserverConfig, ObserverHandle, Publisher, PublisherConfig, SharedFrontier,
 };
 
 use crate::SimError;
@@ -118,7 +118,10 @@ impl LogHost for Host {
         now.ok_or(StepError::Retry("PD is away"))
     }
 
-    async fn confirm_flush(&mut self, proof: &FlushedProof) -> Result<(), &'static str> {
+    async fn confirm_durable(
+        &mut self,
+        proof: &FlushedProof,
+    ) -> Result<(), StepError<&'static str>> {
         let repeated = std::mem::take(&mut self.attempts) > 1;
         let told = {
             let mut board = self.board.lock();

@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use pitr_format::frontier::{FrontierMap, RangeProgress};
 use pitr_format::object_name::checkpoint_path;
 use pitr_format::{EncodedRange, Ts, checkpoint_ts};
-use pitr_observer::{FrontierMap, RangeProgress};
 use pitr_storage::Storage;
 
 use crate::bug::Bug;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use pitr_format::Ts;
-use pitr_observer::FrontierMap;
+use pitr_format::frontier::FrontierMap;
 
 use crate::SimError;
 use crate::bug::Bug;

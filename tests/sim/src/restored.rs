@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use parking_lot::Mutex;
+use pitr_archive::plan::Window;
 use pitr_format::{EncodedRange, Ts};
-use pitr_restore_worker::plan::Window;
 use pitr_restore_worker::sst::{SstBuilder, SstError, SstFactory, SstFile};
 use pitr_restore_worker::target::{Target, TargetError, TargetRegion};
 use pitr_restore_worker::{Archive, Env, Report, RestoreOptions, plan, restore};

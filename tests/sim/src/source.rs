@@ -1,15 +1,14 @@
 //! The change stream between store and observer: one ordered wire per subscription.
 //!
-//! It keeps the promises of [`pitr_observer::source`]: scan before the first resolved ts, no
+//! It keeps the promises of [`pitr_observer::SourceEvent`]: scan before the first resolved ts, no
 //! resolved ts above rows that are still to come, and nothing but the end after a loss. Wires do
 //! not wait for each other. It dies with the node.
 
 use std::collections::{BTreeMap, VecDeque};
 
+use pitr_format::frontier::{FrontierMap, RangeProgress};
 use pitr_format::{Cf, EncodedRange, KvRecord, RecordBatch, Ts};
-use pitr_observer::{
-    FrontierMap, ObserverHandle, RangeProgress, RegionMeta, SendError, SourceEvent, SubId,
-};
+use pitr_observer::{ObserverHandle, RegionMeta, SendError, SourceEvent, SubId};
 use rand::RngExt;
 use rand::rngs::StdRng;
 

@@ -77,7 +77,7 @@ pub(crate) struct World {
     pub(crate) revision: u64,
     /// Who raised the checkpoint last.
     pub(crate) last_leader: u64,
-    pub(crate) metrics: Metrics,
+    pub(crate) metrics: Arc<Metrics>,
     pub(crate) objects: Objects,
     pub(crate) oracle: Oracle,
     pub(crate) weather: Weather,
@@ -112,6 +112,7 @@ impl Sizes {
                 queue_events: [2, 8, 64][rng.random_range(0..3)],
                 slice_limit: [1000, 4000, 1 << 20][rng.random_range(0..3)],
                 encoders: rng.random_range(1..=2),
+                cipher: None,
             },
             flusher: FlusherConfig {
                 merge_limit: [500, 3000, 1 << 20][rng.random_range(0..3)],
@@ -164,7 +165,7 @@ impl World {
             candidates: BTreeMap::new(),
             revision: 0,
             last_leader: 0,
-            metrics,
+            metrics: Arc::new(metrics),
             objects: Objects::new(),
             oracle: Oracle::new(ranges.clone()),
             weather: Weather::default(),
@@ -225,12 +226,11 @@ impl World {
         let process = &mut self.processes[at];
         process.spawner = Arc::default();
         process.board = Arc::default();
-        let env = Env {
-            random: SimRandom::new(self.seed, self.lives),
-            spawner: process.spawner.clone(),
-            clock: self.clock.clone(),
-            ..Env::system(self.metrics.clone(), MemoryBudget::new(self.sizes.memory))
-        };
+        let mut env = Env::system(MemoryBudget::new(self.sizes.memory));
+        env.random = SimRandom::new(self.seed, self.lives);
+        env.spawner = process.spawner.clone();
+        env.clock = self.clock.clone();
+        env.metrics = self.metrics.clone();
         let pd = SimPd {
             calls: process.calls.clone(),
             store: process.store,

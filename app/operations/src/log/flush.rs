@@ -40,7 +40,7 @@ pub async fn require_exact(storage: &SharedStorage, at: Ts) -> Result<(), Failur
     }
 
     let verdict = facts.judge(at);
-    let Some((grade, gap)) = verdict.findings.first() else {
+    let Some((grade, gap)) = verdict.findings().first() else {
         return Ok(());
     };
     let (code, result) = match grade {

@@ -358,8 +358,7 @@ pub(super) mod tests {
         let mut history = history(&usable, false);
         history
             .facts
-            .gaps
-            .push(Gap::new((at(2, 1), at(2, 2)), Cause::Missing));
+            .add_gaps([Gap::new((at(2, 1), at(2, 2)), Cause::Missing)]);
         assert_eq!(
             history.choose(Keep::Daily(2)).kept,
             [at(1, 0), at(2, 5), at(2, 9)]
@@ -370,11 +369,11 @@ pub(super) mod tests {
     fn snapshots_on_both_sides_of_a_range_delete_stay_while_a_time_needs_them() {
         let usable = [at(1, 0), at(2, 0), at(2, 5), at(2, 9)];
         let mut history = history(&usable, false);
-        history.facts.gaps.push(Gap::of_change(UnloggedChange {
+        history.facts.add_gaps([Gap::of_change(UnloggedChange {
             kind: UnloggedKind::RangeDelete,
             from: at(2, 1),
             to: at(2, 2),
-        }));
+        })]);
         assert_eq!(
             history.choose(Keep::Daily(2)).kept,
             [at(1, 0), at(2, 5), at(2, 9)]

@@ -241,7 +241,7 @@ impl Export {
         let verdict = facts.judge_from(snapshot.origin(archive), snapshot.at);
         let is_defect =
             |(grade, gap): &&(Grade, Gap)| *grade > Grade::Unproven || gap.cause.change().is_some();
-        let Some((_, defect)) = verdict.findings.iter().find(is_defect) else {
+        let Some((_, defect)) = verdict.findings().iter().find(is_defect) else {
             let consent = Consent {
                 doubts: self.accept_doubts,
                 ..Consent::default()

@@ -271,7 +271,7 @@ fn judge(differences: &Differences, origins: [Origin; 2], facts: Facts) -> Outco
             && previous.based_on < gap.up_to
             && gap.after < snapshot.read_until
     };
-    let has_ingest = facts.gaps.iter().any(is_ingest);
+    let has_ingest = facts.gaps().iter().any(is_ingest);
     let has_new_index = differences.new_index_entries.count() > 0;
     let mut found = findings_of(&differences.unexplained, origins, &facts);
     found.retain(|finding| {
@@ -391,7 +391,7 @@ mod tests {
     ) -> &'static str {
         let at = |second: u64| Ts::compose(second * 1000, 0);
         let mut facts = Facts::of_log(at(1), Some(at(300)), false);
-        facts.gaps.extend(ingest_second.map(|second| {
+        facts.add_gaps(ingest_second.map(|second| {
             let (kind, from, to) = (UnloggedKind::Ingest, at(second), at(second + 1));
             let change = UnloggedChange { kind, from, to };
             Gap::new((from, to), Cause::Unlogged(change))

@@ -8,7 +8,7 @@ use pitr_archive::inventory::checkpoint::lost_end;
 use pitr_archive::inventory::gaps::last_dependent_commit;
 use pitr_archive::open::meta_paths;
 use pitr_archive::snapshots::Snapshot;
-use pitr_archive::verify::{VerifyOptions, VerifyReport, verify_objects_with_progress};
+use pitr_archive::verify::{VerifyOptions, VerifyReport, verify_objects};
 use pitr_archive::{Archive, ArchiveError, Damage, Env};
 use pitr_failure::{Advice, Code, Failure, NextCommand, advice};
 use pitr_format::Ts;
@@ -157,8 +157,7 @@ pub async fn check_with_key(
         opened => opened?,
     };
     let of_log = |done, total| progress(Stage::Log(done, total));
-    checked.found =
-        verify_objects_with_progress(&archive, &VerifyOptions::default(), &of_log).await?;
+    checked.found = verify_objects(&archive, &VerifyOptions::default(), &of_log).await?;
     let is_empty = checked.found.metas == 0 && checked.found.is_sound();
     if is_empty && archive.info.backup_meta.is_none() && base::list(&storage).await?.is_empty() {
         return Err(

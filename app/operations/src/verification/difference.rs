@@ -43,7 +43,7 @@ pub async fn record(
     differing: &[DifferingRange],
     may_explain: impl Fn(&Gap) -> bool,
 ) -> Result<bool, Failure> {
-    let Some(origin) = state.trust(Purpose::Keys).origin else {
+    let Some(origin) = state.trust(Purpose::Keys).origin() else {
         return Ok(false);
     };
     let compared = state.restored;

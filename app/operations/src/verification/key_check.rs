@@ -101,7 +101,7 @@ pub async fn run(
         },
         based_on: state
             .trust(Purpose::Keys)
-            .origin
+            .origin()
             .map_or(0, |origin| origin.based_on.get()),
         keys: restored.count(),
         took: began.elapsed(),

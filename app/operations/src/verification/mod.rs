@@ -107,7 +107,7 @@ pub async fn run(
     let (restored, mut read) = (plan.restored, ReadAmounts::of(&plan));
     let based_on = plan
         .trust(Purpose::Keys)
-        .origin
+        .origin()
         .map(|origin| origin.based_on);
     // The result for a long-term state says nothing about the log.
     let is_of_log = plan.long_term().is_none() && matches!(source.keys, KeySelection::Logged);

@@ -5,7 +5,6 @@ use std::collections::VecDeque;
 use std::path::Path;
 use std::sync::Arc;
 
-use pitr_archive::Env;
 use pitr_archive::verdict::Origin;
 use pitr_budget::MemoryBudget;
 use pitr_failure::restore::restore_failure;
@@ -241,16 +240,9 @@ async fn open_state(
     at: Ts,
     temp_dir: &Path,
 ) -> Result<PastData, Failure> {
-    let env = timeline.archive().env();
-    let budget = MemoryBudget::new(MIN_MEMORY.max(env.budget.limit() / 2));
-    let mut own = Timeline::open(
-        timeline.storage().clone(),
-        Env {
-            budget,
-            ..env.clone()
-        },
-    )
-    .await?;
+    let mut env = timeline.archive().env().clone();
+    env.budget = MemoryBudget::new(MIN_MEMORY.max(env.budget.limit() / 2));
+    let mut own = Timeline::open(timeline.storage().clone(), env).await?;
     own.temp_dir = Some(temp_dir.to_owned());
     own.tables = timeline.tables.clone();
 

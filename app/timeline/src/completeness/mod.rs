@@ -6,7 +6,7 @@ mod refusal;
 use pitr_archive::coverage::{Coverage, Proof, Stretch};
 use pitr_archive::inventory::gaps::of_stretch;
 use pitr_archive::inventory::lost_metas;
-use pitr_archive::verdict::{Cause, Facts, Gap, Grade, Judgement, Origin};
+use pitr_archive::verdict::{self, Cause, Facts, Gap, Grade, Origin};
 use pitr_archive::{Archive, Damage};
 use pitr_failure::Failure;
 use pitr_format::Ts;
@@ -69,7 +69,7 @@ pub struct Completeness {
     /// Log files of an unproven time that no meta refers to.
     pub logs_without_meta: Vec<String>,
     /// The gaps that affect the restore.
-    pub findings: Judgement,
+    pub findings: verdict::Verdict,
     /// The gap that makes the restore impossible.
     refusal: Option<Gap>,
     /// The newest snapshot, if none is usable and the log holds only changes.
@@ -112,7 +112,7 @@ impl Completeness {
             let gap = of_stretch(stretch, Cause::Uncaptured);
             unproven.push(Interval::of_unproven(&gap, until));
         }
-        for (grade, gap) in &findings.findings {
+        for (grade, gap) in findings.findings() {
             let is_beyond_proof = matches!(
                 gap.cause,
                 Cause::UncapturedInSnapshot
@@ -159,7 +159,7 @@ impl Completeness {
         let is_corrupt =
             |gap: &&Gap| gap.cause == Cause::Corrupt && gap.effect(&first, until) > Grade::Exact;
         self.damage
-            .extend(facts.gaps.iter().filter(is_corrupt).cloned());
+            .extend(facts.gaps().iter().filter(is_corrupt).cloned());
 
         let restorable = archive.window().stretches();
         if self.refusal.is_none() {
@@ -209,7 +209,7 @@ impl Completeness {
 
     /// The time of the state with which the restore begins. It needs nothing of the log up to this time.
     pub fn needed_after(&self) -> Ts {
-        let origin = self.findings.origin.filter(|origin| !origin.is_long_term);
+        let origin = self.findings.origin().filter(|origin| !origin.is_long_term);
         origin.map_or(Ts::ZERO, |origin| origin.at)
     }
 
@@ -261,11 +261,11 @@ fn add_lost_history(coverage: &mut Coverage, archive: &Archive) {
 }
 
 /// Without a snapshot, a restore also needs to know where the log starts.
-fn refusing_gap(findings: &Judgement, start: Option<Ts>, until: Ts) -> Option<Gap> {
+fn refusing_gap(findings: &verdict::Verdict, start: Option<Ts>, until: Ts) -> Option<Gap> {
     if findings.grade == Grade::Refused {
         return findings.gaps().next().cloned();
     }
-    if start.is_some() || findings.origin.is_some_and(|origin| origin.is_snapshot) {
+    if start.is_some() || findings.origin().is_some_and(|origin| origin.is_snapshot) {
         return None;
     }
     let damage = Damage::new(BACKUP_META, "the object is missing");

@@ -150,7 +150,7 @@ fn recoverable(facts: &Facts) -> Option<RecoverableReport> {
 /// The intervals that restores and other tools have noted. One that begins at 0 stands for an unreadable note.
 fn bypasses(facts: &Facts) -> Vec<Hole> {
     let relevant = facts
-        .gaps
+        .gaps()
         .iter()
         .filter(|gap| gap.up_to > facts.log_start && facts.concerns(&gap.keys));
     let times = relevant.filter_map(|gap| match gap.cause {

@@ -165,16 +165,14 @@ impl ArchiveState {
                 .iter()
                 .map(|at| Origin::snapshot(at.ts(), at.ts())),
         );
-        facts
-            .gaps
-            .extend(self.bypasses.iter().map(|Hole { from, to }| {
-                let cause = if from.tso == 0 {
-                    Cause::Missing
-                } else {
-                    Cause::Removed
-                };
-                Gap::new((from.ts(), to.ts()), cause)
-            }));
+        facts.add_gaps(self.bypasses.iter().map(|Hole { from, to }| {
+            let cause = if from.tso == 0 {
+                Cause::Missing
+            } else {
+                Cause::Removed
+            };
+            Gap::new((from.ts(), to.ts()), cause)
+        }));
         if let Some(proof) = &self.last_proof {
             let holes = proof.holes.iter().map(|hole| (hole.from.tso, hole.to.tso));
             let check = LastCheck {

@@ -118,7 +118,7 @@ impl VerdictReport {
         periods.retain(|period| period.grade > Grade::Exact);
         let (first, newest) = (
             facts.origins().next().map(|origin| origin.at),
-            present.origin.map(|origin| origin.at),
+            present.origin().map(|origin| origin.at),
         );
         let is_ended_loss = |gap: &&Gap| {
             gap.cause.is_loss() && first < Some(gap.up_to) && Some(gap.up_to) <= newest
@@ -138,7 +138,7 @@ impl VerdictReport {
                 || (needs_external && !damaged.is_empty()),
             ended_losses: ts::joined(
                 facts
-                    .gaps
+                    .gaps()
                     .iter()
                     .filter(is_ended_loss)
                     .map(|gap| (gap.after, gap.up_to)),
@@ -163,7 +163,7 @@ impl Defect {
     fn of(facts: &Facts, damaged: &[DamagedSnapshot]) -> Option<Self> {
         let (grade, gap) = match facts.latest() {
             Err(lost) => (Grade::Refused, lost),
-            Ok(_) => facts.judge_present().findings.first()?.clone(),
+            Ok(_) => facts.judge_present().findings().first()?.clone(),
         };
         let cause = match (&gap.cause, damaged.last()) {
             (Cause::NoSnapshot, Some(snapshot)) => format!("{}: {}", gap.cause, snapshot.what),

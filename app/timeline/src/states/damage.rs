@@ -47,7 +47,7 @@ pub async fn record(
             let own = [list_path(&state.folder), state.folder.clone()];
             let mut paths = files.iter().map(|file| &file.path).chain(&own);
             if let Some(&damage) = paths.find_map(|path| by_object.get(path)) {
-                let Damage { object, what } = damage.clone();
+                let Damage { object, what, .. } = damage.clone();
                 by_folder.insert(state.folder, StateDamage { object, what });
             }
         }

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use pitr_archive::scratch::Scratch;
-use pitr_archive::verdict::{Facts, Judgement, Purpose};
+use pitr_archive::verdict::{Facts, Purpose, Verdict};
 use pitr_failure::{Code, Failure};
 use pitr_format::catalog::{Catalog, UnloggedKind};
 use pitr_format::{EncodedRange, Ts, tidb_keys};
@@ -98,13 +98,13 @@ pub(crate) async fn examine(
 
 /// Returns whether the DDL jobs decide the verdict on a time. A recorded result shows that the log has their changes, but not that none
 /// was running at this time.
-pub(crate) fn needs_review(facts: &Facts, verdict: &Judgement, at: Ts) -> bool {
-    let since = verdict.origin.map_or(at, |origin| origin.at);
+pub(crate) fn needs_review(facts: &Facts, verdict: &Verdict, at: Ts) -> bool {
+    let since = verdict.origin().map_or(at, |origin| origin.at);
     has_schema_change(verdict)
         || (facts.logged_ddl.iter()).any(|(after, up_to)| *after < at && since < *up_to)
 }
 
-fn has_schema_change(verdict: &Judgement) -> bool {
+fn has_schema_change(verdict: &Verdict) -> bool {
     verdict
         .gaps()
         .any(|gap| gap.cause.is_unlogged(UnloggedKind::SchemaChange))
@@ -166,7 +166,7 @@ fn source_of(state: &CheckedState, log: &LogState, keys: Vec<RawRange>) -> LogSo
 
 /// Returns the time up to which the snapshot of a state has what was ingested. A derived one has only what its predecessor had.
 fn complete_until(state: &CheckedState, log: &LogState) -> Ts {
-    let origin = match state.trust(Purpose::Keys).origin {
+    let origin = match state.trust(Purpose::Keys).origin() {
         Some(origin) if !origin.is_long_term => origin,
         other => return other.map_or(Ts::ZERO, |origin| origin.based_on),
     };

@@ -26,16 +26,16 @@ pub fn candidates(facts: &Facts) -> Vec<&Gap> {
     let present = facts.judge_present();
     let has_other_defect =
         present.grade == Grade::Refused || !present.inexact_gaps(false).all(may_cause);
-    let Some(origin) = present.origin.filter(|_| !has_other_defect) else {
+    let Some(origin) = present.origin().filter(|_| !has_other_defect) else {
         return Vec::new();
     };
     // A long build may have changed the schema before the snapshot.
     let has_ddl = facts
-        .gaps
+        .gaps()
         .iter()
         .any(|gap| gap.cause.is_unlogged(UnloggedKind::SchemaChange));
     facts
-        .gaps
+        .gaps()
         .iter()
         .filter(|gap| has_ddl && may_cause(gap) && gap.up_to > origin.at)
         .collect()

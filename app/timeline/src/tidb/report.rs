@@ -54,9 +54,7 @@ impl DdlReport {
     pub(crate) fn add_to(&self, facts: &mut Facts) {
         let (_, at) = self.examined;
         match self.failure() {
-            Some(failure) => facts
-                .gaps
-                .push(Gap::new((at.prev(), at), Cause::Ddl(failure.what))),
+            Some(failure) => facts.add_gaps([Gap::new((at.prev(), at), Cause::Ddl(failure.what))]),
             None => facts.logged_ddl.push(self.examined),
         }
     }

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -18,7 +19,10 @@ use pitr_format::object_name::{
 use pitr_format::start_probe::{self, StartProbe};
 use pitr_format::{EncodedRange, Ts, checkpoint_ts};
 use pitr_proto::backup::{CompressionType, DataFileInfo, FileType};
-use pitr_storage::{ObjectInfo, ObjectVersion, Payload, Result, SharedStorage, Storage, open_url};
+use pitr_storage::{
+    ObjectInfo, ObjectVersion, Payload, Result, SharedKeys, SharedStorage, Storage,
+    folders_by_listing, open_url,
+};
 
 const STORES: u64 = 3;
 pub const INTERVAL_MS: u64 = 10_000;
@@ -396,5 +400,17 @@ impl Storage for TestLog {
 
     fn uri(&self) -> String {
         "test://log".to_owned()
+    }
+
+    async fn folders(&self) -> Result<Vec<String>> {
+        folders_by_listing(self).await
+    }
+
+    async fn remove_leftovers(&self, _older_than: Duration) -> Result<u64> {
+        Ok(0)
+    }
+
+    fn keys(&self) -> Option<SharedKeys> {
+        None
     }
 }

@@ -17,6 +17,7 @@ use super::peer::{self, AllowedNames};
 
 /// Why a triple cannot be used.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
 pub enum TlsError {
     /// A file cannot be read.
     #[error("cannot read {path}: {reason}")]

@@ -7,6 +7,7 @@ use std::fs::OpenOptions;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use pitr_env::Env;
 use pitr_env::back_off;
 use pitr_format::Class;
 use pitr_format::sha256::Sha256;
@@ -22,7 +23,6 @@ use super::super::speed::SpeedLimits;
 use super::super::storages::Opened;
 use super::super::turns::Turn;
 use super::request::Source;
-use crate::env::Env;
 
 /// Bytes of one request to the storage.
 const PIECE: u64 = 8 << 20;

@@ -190,7 +190,10 @@ pub fn library_verify(url: &str) -> Answer {
     answer(
         "the library's verify",
         grades,
-        format!("{:?} {:?}", report.problems, report.warnings),
+        format!(
+            "{:?} {:?} {:?}",
+            report.problems, report.gap, report.warnings
+        ),
     )
 }
 

@@ -20,7 +20,7 @@ use axum::extract::{Request, State};
 use axum::http::{HeaderMap, Method, StatusCode};
 use axum::response::{IntoResponse, Response};
 use futures::{StreamExt, stream};
-use pitr_storage::cloud::{CloudOptions, Secret};
+use pitr_storage::cloud::{CloudAccess, Secret};
 use pitr_storage::{Location, SharedStorage};
 
 pub const BUCKET: &str = "bucket";
@@ -354,12 +354,9 @@ impl CloudServer {
     }
 
     /// Opens another URL, or with another patience.
-    pub fn open_with(&self, url: &str, options: CloudOptions) -> SharedStorage {
-        let options = CloudOptions {
-            gcs_credentials: Some(Secret::new(gcs::account_key().to_owned())),
-            ..options
-        };
-        Location::parse(url).unwrap().open(&options).unwrap()
+    pub fn open_with(&self, url: &str, mut options: CloudAccess) -> SharedStorage {
+        options.gcs_credentials = Some(Secret::new(gcs::account_key().to_owned()));
+        options.open(&Location::parse(url).unwrap()).unwrap()
     }
 
     /// Lets the next requests of these methods fail.
@@ -443,12 +440,11 @@ impl CloudServer {
 }
 
 /// Gives up soon.
-pub fn impatient() -> CloudOptions {
-    CloudOptions {
-        max_retries: 2,
-        retry_timeout: Duration::from_secs(5),
-        ..CloudOptions::default()
-    }
+pub fn impatient() -> CloudAccess {
+    let mut access = CloudAccess::default();
+    access.limits.max_retries = 2;
+    access.limits.retry_timeout = Duration::from_secs(5);
+    access
 }
 
 async fn handle(State(server): State<CloudServer>, request: Request<Body>) -> Response {

@@ -532,7 +532,7 @@ fn a_lost_or_damaged_seal_makes_its_time_unknown_and_a_snapshot_follows() {
             && world
                 .block_on(due::is_needed(&timeline, world.checkpoint, None))
                 .unwrap();
-        (inventory.facts.present().grade, is_taken)
+        (inventory.facts.judge_present().grade, is_taken)
     };
     assert!(!state(&world).1);
 

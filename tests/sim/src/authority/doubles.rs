@@ -3,6 +3,7 @@
 
 use std::ops::Range;
 use std::sync::Arc;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -17,7 +18,10 @@ use pitr_format::object_name::CHECKPOINT_DIR;
 use pitr_format::{Ts, checkpoint_ts};
 use pitr_proto::etcdserverpb as pb;
 use pitr_proto::etcdserverpb::request_op::Request;
-use pitr_storage::{ObjectInfo, ObjectVersion, Payload, Storage, StorageError, StorageErrorKind};
+use pitr_storage::{
+    ObjectInfo, ObjectVersion, Payload, SharedKeys, Storage, StorageError, StorageErrorKind,
+    folders_by_listing,
+};
 
 use super::truth::{Session, TASK};
 use super::{BrokenMechanism, World};
@@ -292,5 +296,17 @@ impl Storage for SimArchive {
 
     fn uri(&self) -> String {
         "sim://archive".to_owned()
+    }
+
+    async fn folders(&self) -> Result<Vec<String>, StorageError> {
+        folders_by_listing(self).await
+    }
+
+    async fn remove_leftovers(&self, _older_than: Duration) -> Result<u64, StorageError> {
+        Ok(0)
+    }
+
+    fn keys(&self) -> Option<SharedKeys> {
+        None
     }
 }

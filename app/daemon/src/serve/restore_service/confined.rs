@@ -9,7 +9,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use pitr_foundation::storage::without_links;
 use pitr_storage::{
-    ObjectInfo, ObjectVersion, Payload, Result, SharedStorage, Storage, StorageError,
+    ObjectInfo, ObjectVersion, Payload, Result, SharedKeys, SharedStorage, Storage, StorageError,
     StorageErrorKind,
 };
 use tokio::task::spawn_blocking;
@@ -127,6 +127,22 @@ impl Storage for ConfinedDirectory {
 
     fn uri(&self) -> String {
         self.inner.uri()
+    }
+
+    async fn replace(&self, path: &str, _expected: &[u8], _data: Payload) -> Result<()> {
+        Err(self.denied("replace", path, READ_ONLY))
+    }
+
+    async fn folders(&self) -> Result<Vec<String>> {
+        self.read("", self.inner.folders()).await
+    }
+
+    async fn remove_leftovers(&self, _older_than: Duration) -> Result<u64> {
+        Err(self.denied("delete", "", READ_ONLY))
+    }
+
+    fn keys(&self) -> Option<SharedKeys> {
+        self.inner.keys()
     }
 }
 

@@ -33,7 +33,9 @@ pub(super) fn environment(
     let dir = opened.map_err(|error| refused(&error))?;
     tracing::info!(path = %dir.path().display(), "using this directory for temporary files");
     let budget = MemoryBudget::new(config.memory_budget.get());
-    Ok(Env::system(metrics, budget).with_spill(dir))
+    let mut env = Env::system(budget).with_spill(dir);
+    env.metrics = metrics.into();
+    Ok(env)
 }
 
 /// The private directory of the restore worker, locked until the result is dropped.

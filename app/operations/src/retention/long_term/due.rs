@@ -243,7 +243,7 @@ mod tests {
         ] {
             let (mut facts, snapshot) = (log(), ts(snapshot));
             let lost = (ts(lost_from), snapshot.prev());
-            facts.gaps.push(Gap::new(lost, Cause::Missing));
+            facts.add_gaps([Gap::new(lost, Cause::Missing)]);
             facts.snapshots.push(Origin::snapshot(snapshot, snapshot));
             let found = due(&facts, "02-10T00:00:00", &monthly(2));
             assert_eq!(times(&found), [ts(expected)]);

@@ -1,4 +1,4 @@
-//! Every metric of the observer, declared in one place.
+//! Every metric of the libraries, declared in one place.
 //!
 //! Names, labels and buckets with the prefix `tikv_log_backup_` are those of tikv/tikv
 //! `components/backup-stream/src/metrics.rs`, so that its dashboards work; ours begin with
@@ -123,6 +123,15 @@ impl Metrics {
                 0.000_05,
             )?,
         })
+    }
+
+    /// Creates metrics that nobody exports.
+    #[expect(
+        clippy::expect_used,
+        reason = "the names are constants, and the registry is empty"
+    )]
+    pub(crate) fn unregistered() -> Self {
+        Metrics::new(&Registry::new()).expect("the names of the metrics are valid and distinct")
     }
 
     /// Sets the state of a task.
