@@ -8,7 +8,6 @@
 //! | [`damage`] | what is wrong with an object |
 //! | [`verdict`] | decides which points in time are exact, unproven, inexact or refused; no I/O |
 //! | `error` | the errors that most modules share |
-//! | [`env`](mod@env) | clock, threads, randomness and memory of the embedder |
 //! | [`scratch`] | a temporary directory |
 //! | [`packed_list`] | long listings, compressed in memory |
 //! | [`merge`] | external sort within a memory bound |
@@ -52,7 +51,6 @@ pub mod coverage;
 pub mod damage;
 #[doc(hidden)]
 pub mod encryption;
-pub mod env;
 mod error;
 #[doc(hidden)]
 pub mod fetch;
@@ -101,8 +99,8 @@ pub mod verdict;
 pub mod verify;
 
 pub use damage::{Damage, DamageKind};
-pub use env::Env;
 pub use open::{Archive, ArchiveError};
+pub use pitr_env::Env;
 pub use plan::{Plan, PlanError, Window, plan};
 pub use verify::{VerifyReport, verify};
 

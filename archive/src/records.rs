@@ -6,12 +6,12 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use pitr_env::Env;
 use pitr_format::EncodedRange;
 use pitr_storage::SharedStorage;
 
 use crate::compacted::{Table, is_table};
 use crate::damage::Damage;
-use crate::env::Env;
 use crate::fetch::{ATTEMPTS, FetchError, fetch, open_slice};
 pub use crate::slices::MAX_SLICE_BYTES;
 use crate::slices::{Read, Slice};

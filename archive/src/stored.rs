@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use futures::StreamExt;
+use pitr_env::Env;
 use pitr_format::object_name::snapshot_file;
 use pitr_format::stored_check::{Extent, StoredCheck};
 use pitr_proto::backup::File;
 use pitr_storage::Storage;
 
 use crate::damage::Damage;
-use crate::env::Env;
 use crate::fetch::{ATTEMPTS, FetchError, fetch};
 use crate::slices::{Read, Slice};
 

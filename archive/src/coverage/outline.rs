@@ -8,6 +8,7 @@ use std::{fs, io};
 
 use bytes::Bytes;
 use pitr_env::Clock;
+use pitr_env::Env;
 use pitr_format::Ts;
 use pitr_format::chain::{ChainLink, ChainNote};
 use pitr_format::object_name::{MetaName, ROOT_DIR, log_folder};
@@ -19,7 +20,6 @@ use super::chains::SeenMeta;
 use super::name_map::{NameList, NameMap};
 use crate::compacted::CompactedLog;
 use crate::damage::Damage;
-use crate::env::Env;
 use crate::fetch::{ATTEMPTS, get};
 use crate::meta_index::reader::FoundMeta;
 use crate::open::MetaNames;

@@ -391,7 +391,7 @@ mod tests {
 
     use super::*;
     use crate::catalog;
-    use crate::env::Env;
+    use pitr_env::Env;
 
     const PARTS: u64 = 3;
     const PER_PART: u64 = 300;

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
 use futures::{StreamExt, TryStreamExt};
+use pitr_env::Env;
 use pitr_format::key::split_versioned;
 use pitr_format::{Cf, Ts};
 use pitr_storage::SharedStorage;
@@ -13,7 +14,6 @@ use super::objects::read_name;
 use super::slices;
 use super::span::Span;
 use crate::compacted::CompactedLog;
-use crate::env::Env;
 use crate::open::meta_paths;
 use crate::slices::Slice;
 

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use pitr_env::Env;
 use pitr_format::backup_meta::LogBackupMeta;
 use pitr_format::object_name::MetaName;
 use pitr_format::start_probe::StartProbe;
@@ -14,7 +15,6 @@ use super::objects::read_name;
 use super::record::Record;
 use super::slices;
 use crate::damage::Damage;
-use crate::env::Env;
 use crate::layout;
 use crate::open::{ArchiveError, MetaContent, meta_paths, read_one};
 use crate::slices::Slice;

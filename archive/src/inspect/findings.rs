@@ -4,11 +4,11 @@ use std::io;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
+use pitr_env::Env;
 use pitr_storage::{SharedStorage, StorageError};
 
 use super::record::Record;
 use crate::damage::Damage;
-use crate::env::Env;
 use crate::open::{ArchiveError, MetaWalk};
 
 /// Takes what is found, in the order in which the archive has it. `Break` ends the search.

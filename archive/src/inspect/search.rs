@@ -3,6 +3,7 @@
 
 use std::ops::ControlFlow;
 
+use pitr_env::Env;
 use pitr_format::key::{TS_LEN, decode_prefix, split_versioned};
 use pitr_format::{EncodedKey, EncodedRange, Ts};
 use pitr_storage::SharedStorage;
@@ -13,7 +14,6 @@ use super::record::Record;
 use super::slices;
 use super::span::Span;
 use crate::compacted::{CompactedLog, is_table};
-use crate::env::Env;
 use crate::open::meta_paths;
 use crate::slices::Slice;
 

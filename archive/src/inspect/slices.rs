@@ -3,6 +3,7 @@
 
 use std::ops::ControlFlow;
 
+use pitr_env::Env;
 use pitr_format::EncodedRange;
 use pitr_format::record::RecordIter;
 use pitr_storage::{SharedStorage, StorageError};
@@ -10,7 +11,6 @@ use pitr_storage::{SharedStorage, StorageError};
 use super::findings::InspectError;
 use crate::compacted::is_table;
 use crate::damage::Damage;
-use crate::env::Env;
 use crate::fetch::FetchError;
 use crate::records::{self, ReadError};
 use crate::slices::{MAX_SLICE_BYTES, Read, Slice};

@@ -4,6 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use pitr_env::Env;
 use pitr_format::{Cf, Ts};
 use pitr_proto::backup::DataFileInfo;
 use pitr_storage::{ObjectInfo, SharedStorage, StorageError};
@@ -12,7 +13,6 @@ use super::findings::walk;
 use super::objects::read_name;
 use super::span::Span;
 use crate::damage::Damage;
-use crate::env::Env;
 use crate::layout;
 use crate::open::MetaContent;
 use crate::slices::Slice;

@@ -1,10 +1,10 @@
 //! Compares the index with the metas themselves, as a part of `verify data`: both come in the order of names, so one of each is in memory.
 
+use pitr_env::Env;
 use pitr_format::meta_index::{IndexedMeta, PartReader};
 use pitr_storage::{SharedStorage, StorageError};
 
 use super::parts::{choose, list};
-use crate::env::Env;
 use crate::fetch::{ATTEMPTS, get};
 use crate::open::{ArchiveInfo, Original};
 

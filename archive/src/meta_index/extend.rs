@@ -5,6 +5,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
+use pitr_env::Env;
 use pitr_format::Ts;
 
 use pitr_format::meta_index::{
@@ -20,7 +21,6 @@ use super::key_writer::add_section;
 use super::parts::{Chosen, MAX_PART, Part, choose, list};
 use super::reader::LOOK_BACK_MS;
 use crate::damage::Damage;
-use crate::env::Env;
 use crate::fetch::{ATTEMPTS, get};
 use crate::open::names::Names;
 use crate::open::{ArchiveError, ArchiveInfo, MetaObject};

@@ -3,12 +3,12 @@
 use std::ops::Range;
 
 use bytes::Bytes;
+use pitr_env::Env;
 use pitr_format::meta_index::IndexPartName;
 use pitr_format::meta_index::key_section::{Block, Directory};
 use pitr_storage::{SharedStorage, StorageError};
 
 use super::parts::Part;
-use crate::env::Env;
 use crate::fetch::{ATTEMPTS, FetchError, fetch};
 use crate::slices::{Read, ReadLimits};
 

@@ -15,12 +15,12 @@ mod walk;
 use std::sync::Arc;
 
 use pitr_env::Clock;
+use pitr_env::Env;
 use pitr_format::Ts;
 use pitr_format::catalog::{Catalog, LogStart};
 use pitr_format::claim::Claim;
 use pitr_storage::{SharedStorage, Storage, StorageError};
 
-use crate::env::Env;
 pub use crate::error::ArchiveError;
 pub use claim::StandingClaim;
 pub use info::{ArchiveInfo, CHECKPOINT_TWIN_SUFFIX, Recoverable};

@@ -2,9 +2,9 @@
 
 use std::fmt;
 
+use pitr_env::Env;
 use pitr_format::{EncodedRange, Ts};
 
-use crate::env::Env;
 use crate::slices::{Amount, Reads};
 
 /// What to restore.

@@ -14,6 +14,7 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
+use pitr_env::Env;
 use pitr_format::Ts;
 use pitr_format::catalog::Catalog;
 use pitr_format::chain::ChainLink;
@@ -29,7 +30,6 @@ use self::parts::{PartCache, name_hash};
 use self::recount::{Flushed, Recounts, has_restarted};
 use self::tally::{Comparison, compare};
 use crate::catalog;
-use crate::env::Env;
 use crate::open::names::{dated_since, sort_by_date, undated_metas};
 use crate::open::{Archive, ArchiveError, ArchiveInfo, MetaObject, read_bytes};
 

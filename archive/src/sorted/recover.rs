@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use pitr_env::Env;
 use pitr_format::record::append_record;
 use pitr_format::sha256::Sha256;
 use pitr_format::sorted_part::SortedPartName;
@@ -10,7 +11,6 @@ use pitr_storage::SharedStorage;
 use super::parts::flush_of;
 use super::records::{for_each, is_read};
 use crate::damage::Damage;
-use crate::env::Env;
 use crate::fetch::{ATTEMPTS, FetchError, fetch};
 use crate::open::{MetaNames, read_one};
 use crate::slices::{ReadLimits, Slice, coalesce};

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
+use pitr_env::Env;
 use pitr_format::meta_index::key_section::Directory;
 use pitr_format::meta_index::{PartReader, PartWriter};
 use pitr_format::object_name::{META_DIR, MOVED_OUT_DIR, TRUNCATE_SAFEPOINT};
@@ -11,7 +12,6 @@ use pitr_storage::SharedStorage;
 
 use super::log::{TestLog, begin, flushed};
 use super::{extend_fully, parts};
-use crate::env::Env;
 use crate::inventory::gaps;
 use crate::meta_index::add_key_sections;
 use crate::open::Archive;

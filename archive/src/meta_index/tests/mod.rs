@@ -10,6 +10,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 use futures::TryStreamExt;
+use pitr_env::Env;
 use pitr_format::meta::{decode_metadata, encode_metadata};
 use pitr_format::object_name::{
     META_DIR, META_INDEX_DIR, MOVED_OUT_DIR, MetaName, TRUNCATE_SAFEPOINT,
@@ -23,7 +24,6 @@ use super::compare::Copies;
 use super::extend;
 use super::reader::{FoundMeta, Metas};
 use crate::coverage::{Completeness, prove};
-use crate::env::Env;
 use crate::open::{Archive, Original};
 use crate::plan::{Window, plan_with_scope};
 

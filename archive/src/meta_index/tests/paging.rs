@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use pitr_env::Env;
 use pitr_format::catalog::CopyState;
 use pitr_format::meta::outline;
 use pitr_format::seal::{Counters, Round, StoreReading};
@@ -10,7 +11,6 @@ use pitr_storage::fault::{FaultPlan, FaultyStorage};
 use super::log::{TestLog, begin, flushed, is_idle, log_of};
 use crate::catalog;
 use crate::coverage::prove;
-use crate::env::Env;
 use crate::open::Archive;
 use crate::plan::{Window, plan_with_scope};
 use crate::seals::Sealer;

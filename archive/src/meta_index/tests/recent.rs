@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
+use pitr_env::Env;
 use pitr_format::Ts;
 use pitr_format::chain::{ChainLink, ChainNote};
 use pitr_format::meta::{decode_metadata, encode_metadata};
@@ -14,7 +15,6 @@ use super::log::{TestLog, Traffic, flushed, is_idle, log_of};
 use super::{SOME, extend_fully, indexed};
 use crate::coverage::{Completeness, Coverage, prove_scope};
 use crate::damage::Damage;
-use crate::env::Env;
 use crate::open::Archive;
 use crate::plan::{Read, Window, plan_with_scope};
 

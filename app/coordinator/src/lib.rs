@@ -15,53 +15,32 @@
 //! answers for that one, and one that has not loaded it yet has nothing to say. A stock TiKV serves
 //! one task and does not look.
 
-#[doc(hidden)]
 pub mod advancers;
-#[doc(hidden)]
 pub mod claims;
-#[doc(hidden)]
 pub mod coordinator;
-#[doc(hidden)]
 pub mod directory;
 #[cfg(test)]
 mod fixed_recovery;
-#[doc(hidden)]
 pub mod flush_guard;
-#[doc(hidden)]
 pub mod gc_driver;
-#[doc(hidden)]
 pub mod leadership;
-#[doc(hidden)]
 pub mod load_repair;
-#[doc(hidden)]
 pub mod own_log;
-#[doc(hidden)]
 pub mod pacing;
 mod pipelined;
-#[doc(hidden)]
 pub mod policy;
-#[doc(hidden)]
 pub mod poll;
 mod repair_schedule;
-#[doc(hidden)]
 pub mod resume;
 mod seal_wait;
-#[doc(hidden)]
 pub mod spans;
-#[doc(hidden)]
 pub mod status;
-#[doc(hidden)]
 pub mod store_counts;
 mod store_pages;
-#[doc(hidden)]
 pub mod streams;
-#[doc(hidden)]
 pub mod task_checkpoint;
-#[doc(hidden)]
 pub mod task_coordinator;
-#[doc(hidden)]
 pub mod task_loads;
-#[doc(hidden)]
 pub mod witness;
 
 use pitr_cluster::etcd::EtcdError;
@@ -69,15 +48,10 @@ use pitr_cluster::pd::PdError;
 use pitr_cluster::tasks::TaskError;
 use pitr_format::Class;
 
-#[doc(hidden)]
 pub use coordinator::{Coordinator, Options};
-#[doc(hidden)]
 pub use gc_driver::GcDriver;
-#[doc(hidden)]
 pub use policy::{LagStage, Policy};
-#[doc(hidden)]
 pub use spans::SpanMap;
-#[doc(hidden)]
 pub use status::{CoordinatorStatus, GcRound, StoreHealth, StoreProgress, TaskProgress};
 
 /// The cluster did not answer.

@@ -1,3 +1,0 @@
-//! The environment of the embedder.
-
-pub use pitr_env::Env;
