@@ -11,7 +11,7 @@ mod loss;
 
 use pitr_env::{Clock, back_off};
 use pitr_format::catalog::{self, CATALOG_DIR, CURRENT, Catalog, CatalogError, MARKER};
-use pitr_storage::{Storage, empty_if_oversized};
+use pitr_storage::{Storage, empty_if_oversized, if_exists};
 
 pub(crate) use self::generations::contended;
 use self::generations::{CATALOG, newest};
@@ -44,7 +44,7 @@ pub async fn read(storage: &dyn Storage, clock: &dyn Clock) -> Result<StoredCata
 
     let has_additions = Box::pin(upgrade::adopt(storage, clock, &mut stored.catalog)).await?;
     let is_absent = stored.catalog.generation == 0;
-    let has_marker = storage.head(MARKER).await?.is_some();
+    let has_marker = if_exists(storage.head(MARKER).await)?.flatten().is_some();
     if has_marker || (is_absent && has_additions) {
         // Another process may have committed a generation since, and deleted objects that were to be adopted.
         let newest = read_newest(storage, clock).await?;

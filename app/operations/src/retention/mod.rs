@@ -781,27 +781,6 @@ mod tests {
         }
     }
 
-    /// An archive whose log ends between its two snapshots.
-    async fn before_second_snapshot() -> (SharedStorage, Archive) {
-        let storage = with_two_snapshots().await;
-        fixture::set_checkpoint(&storage, at(1, 5)).await;
-        let archive = catalog::open(&storage).await.unwrap();
-        (storage, archive)
-    }
-
-    /// Advances the log, applies the shortest retention period, and returns whether the first snapshot remains.
-    async fn retains_first_snapshot(storage: &SharedStorage, checkpoint: Ts) -> bool {
-        fixture::set_checkpoint(storage, checkpoint).await;
-        let expiry = period::Expiry {
-            period: period::MIN_PERIOD,
-            ..Default::default()
-        };
-        Box::pin(expiry.run(open(storage).await)).await.unwrap();
-
-        let head = format!("{SNAPSHOTS_DIR}{}/{BACKUP_META}", at(1, 1));
-        exists(storage, &head).await
-    }
-
     #[tokio::test]
     async fn a_safeguard_retains_expired_data_and_is_reported_as_the_reason() {
         for (two_snapshots, pending_audit, reason) in [

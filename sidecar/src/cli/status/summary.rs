@@ -259,7 +259,7 @@ fn problems(task: &TaskReport, verdict: &str, lag_limit: Duration) -> Vec<String
             .iter()
             .map(|note| format!("note: {note}")),
     );
-    lines.extend(task.note_of_older_data().map(output::advice).into_iter());
+    lines.extend(task.note_of_older_data().map(output::advice));
     let troubled: Vec<_> = task
         .stores
         .iter()

@@ -19,7 +19,7 @@ use pitr_timeline::catalog;
 use pitr_timeline::running::Lock;
 use pitr_timeline::snapshot_folders::read_list;
 use pitr_timeline::states::recovery::{self, Unindexed};
-use pitr_timeline::states::{Index, KeepPolicy, PolicyChange, State, losses, record, store};
+use pitr_timeline::states::{Index, KeepPolicy, PolicyChange, losses, record, store};
 
 use self::due::{Due, with_states};
 pub(super) use self::expiry::remove_expired;
@@ -297,6 +297,8 @@ mod tests {
     use pitr_storage::fault::{FaultPlan, FaultyStorage, When};
     use pitr_timeline::snapshot_folders::{list_path, of_whole, publish};
     use pitr_timeline::states::{STATES_DIR, State, folder_of};
+
+    use pitr_timeline::states::State;
 
     use super::*;
     use crate::fixture::{self, open};
