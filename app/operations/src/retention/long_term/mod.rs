@@ -298,8 +298,6 @@ mod tests {
     use pitr_timeline::snapshot_folders::{list_path, of_whole, publish};
     use pitr_timeline::states::{STATES_DIR, State, folder_of};
 
-    use pitr_timeline::states::State;
-
     use super::*;
     use crate::fixture::{self, open};
     use crate::retention::Keep;
