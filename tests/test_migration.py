@@ -38,6 +38,8 @@ class Migration(WithWorkplace):
                 pins = self.pins(archive)
                 self.assertEqual("recorded" in pins, release != RELEASES[0])
                 scan(self.place, archive, last, "--accept-doubts")
+                if pins:
+                    self.place.tikv_pitr("verify", "data", "-s", archive)
                 self.assertFalse((archive / MARKER).exists())
 
                 self.place.tikv_pitr("keep", "new", "-s", archive, "--at", f"0{last}")

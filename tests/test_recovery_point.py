@@ -29,37 +29,28 @@ class RecoveryPoint(unittest.TestCase):
         addresses = "-u", self.cluster.pd, "--store-address", self.cluster.store, "--status-addr", "127.0.0.1:0"
         return self.place.spawn("serve", TARGET / "tikv-pitr", "serve", *addresses, "-s", self.archive, *flags)
 
-    def wait_for_pace(self, seconds: int, limit: str) -> None:
+    def wait_for_pace(self, seconds: int, limit: str, name: str = "pitr") -> None:
         def is_shown() -> bool:
             tasks = json.loads(self.place.tikv_pitr("log", "status", "-u", self.cluster.pd, "--json", ends=(0, 21)))["tasks"]
-            paces = [task.get("job_settings", {}).get("flush_pace") for task in tasks if task["name"] == "pitr"]
+            paces = [task.get("job_settings", {}).get("flush_pace") for task in tasks if task["name"] == name]
             return paces == [{"interval_seconds": seconds, "requested": seconds < 180, "limited_by": limit}]
 
         wait_until(f"flushes every {seconds} s", START_SECONDS, is_shown)
 
-    def wait_archived(self) -> None:
-        now = self.client.now()
-        wait_until("the checkpoint", START_SECONDS, lambda: archived_checkpoint(self.archive) >= now)
-
-    def test_only_the_protected_task_is_flushed_on_request(self) -> None:
+    def test_every_task_is_flushed_on_request(self) -> None:
+        other = self.place.path("other")
         self.place.tikv_pitr("log", "start", "-u", self.cluster.pd, "--task-name", "pitr", "--prefix", "r", "-s", self.archive)
         self.serve("--retention", "7d")
-        self.wait_for_pace(5, "minimum")
-        self.wait_archived()
-        other = self.place.path("other")
         self.place.tikv_pitr("log", "start", "-u", self.cluster.pd, "--task-name", "other", "--prefix", "z", "-s", other)
-        commits: list[int] = []
+        for task in "pitr", "other":
+            self.wait_for_pace(5, "minimum", task)
 
-        def has_left_other_behind() -> bool:
-            # Sidecars poll the keys that begin with `r`.
-            commits.append(commit(self.client, {b"r%d" % len(commits): b"value"}))
-            self.wait_archived()
-            # A task flushes by itself when it starts, so its first rounds do not count.
-            return len(commits) >= 3 and archived_checkpoint(other) < commits[-3]
-
-        wait_until("three flushes of the protected task without one of the other", START_SECONDS, has_left_other_behind)
-        self.place.tikv_pitr("log", "flush", "-u", self.cluster.pd, "--task-name", "pitr")
-        self.assertEqual(len(self.place.tikv_pitr("scan", "-s", self.archive, "--json").splitlines()), len(commits))
+        # Sidecars poll the keys that begin with `r`.
+        for archive, key in (self.archive, b"r1"), (other, b"z1"):
+            at = commit(self.client, {key: b"value"})
+            wait_until("the flush", START_SECONDS, lambda archive=archive, at=at: archived_checkpoint(archive) >= at)  # type: ignore[misc]
+            self.place.tikv_pitr("log", "flush", "-u", self.cluster.pd, "--task-name", "pitr" if archive == self.archive else "other")
+            self.assertEqual(len(self.place.tikv_pitr("scan", "-s", archive, "--json").splitlines()), 1)
         self.assertIn("the stores are asked to flush every 5s", self.place.tikv_pitr("status", "-u", self.cluster.pd, ends=(0, 21)))
 
     def test_a_new_log_is_protected_before_its_first_regular_flush(self) -> None:

@@ -10,8 +10,8 @@ mod generations;
 mod loss;
 
 use pitr_env::{Clock, back_off};
-use pitr_format::catalog::{self, CATALOG_DIR, CURRENT, Catalog, CatalogError, MARKER};
-use pitr_storage::{Storage, empty_if_oversized, if_exists};
+use pitr_format::catalog::{self, CATALOG_DIR, CURRENT, Catalog, CatalogError};
+use pitr_storage::{Storage, empty_if_oversized};
 
 pub(crate) use self::generations::contended;
 use self::generations::{CATALOG, newest};
@@ -44,16 +44,19 @@ pub async fn read(storage: &dyn Storage, clock: &dyn Clock) -> Result<StoredCata
 
     let has_additions = Box::pin(upgrade::adopt(storage, clock, &mut stored.catalog)).await?;
     let is_absent = stored.catalog.generation == 0;
-    let has_marker = if_exists(storage.head(MARKER).await)?.flatten().is_some();
+    let has_marker = loss::has_marker(storage, clock).await?;
     if has_marker || (is_absent && has_additions) {
         // Another process may have committed a generation since, and deleted objects that were to be adopted.
         let newest = read_newest(storage, clock).await?;
         if is_current(&newest.catalog) {
             return Ok(newest);
         }
-        if is_absent {
-            loss::assume_the_worst(&mut stored.catalog, clock);
-        }
+        loss::assume_the_worst(&mut stored.catalog, clock);
+    }
+    if has_marker && stored.catalog.is_outdated() {
+        // The archive was migrated, so an older program has rebuilt this catalog, or it was put back from an earlier time.
+        stored.catalog.make_current();
+        stored.bad_copy = Some(Damage::new(CURRENT, "it is older than the migration"));
     }
     Ok(stored)
 }

@@ -49,7 +49,12 @@ pub(crate) async fn adopt(
         objects.read(ADDITIONS)
     )?;
 
-    let is_incomplete = catalog.generation == 0 || catalog.form == Form::FirstWithoutFindings;
+    if catalog.generation == 0 && (!pins.is_empty() || !notes.is_empty() || additions.is_some()) {
+        // A reader that creates the catalog must not migrate.
+        catalog.form = Form::FirstWithoutFindings;
+    }
+
+    let is_incomplete = catalog.form == Form::FirstWithoutFindings;
     if let (true, Some(additions)) = (is_incomplete, &additions) {
         adopt_additions(catalog, additions);
         for (_, successor) in objects.read_folder(FINDINGS_DIR).await? {

@@ -409,8 +409,8 @@ codes! {
     }
     UpgradeUnfinished = 1331 => Conflict {
         title: "An older version is still running",
-        cause: "A `serve` of an older version cannot read a new archive, and would misread the doubts of long-term states in an existing one.",
-        effect: "The new log was not started, or the long-term states were not changed. A running log continues.",
+        cause: "A `serve` of an older version cannot read a new or migrated archive, and would misread the doubts of long-term states in any other.",
+        effect: "The log was not started, or the long-term states were not changed. A running log continues.",
         action: "Upgrade every `serve` of the cluster, and run the command again. The coordinator migrates the archive within a minute. If the task was just stopped, wait ten minutes."
     }
     NoBackupMeta = 1401 => NotFound {

@@ -92,6 +92,10 @@ fn to_iso(text: &str) -> Option<(String, bool)> {
     };
     // Without the colon, the name of a pin such as `2026-11-22T10` would be a time.
     let (hour, rest) = time.split_once(':')?;
+    // `10:00-11:00` is a period, and not a time with an offset.
+    if rest.get(2..3) == Some("-") && !text.contains('T') {
+        return None;
+    }
     // `jiff` skips an annotation such as `[key=value]`.
     if !(1..=2).contains(&hour.len()) || text.contains('=') {
         return None;

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
-use pitr_archive::catalog::LOST_CATALOG_PIN;
+use pitr_archive::catalog::{LOST_CATALOG_PIN, migrate};
 use pitr_archive::encryption::stored_key_rings;
 use pitr_archive::truncation::delete;
 use pitr_archive::{Archive, Env};
@@ -159,6 +159,10 @@ pub async fn maintain(
 ) -> Result<(), Failure> {
     let archive = open(storage).await?;
     let reconciled = reconcile(&archive).await?;
+    if !reconciled.is_outdated() {
+        // This only writes a lost marker again, and deletes what an interrupted migration has left.
+        Box::pin(migrate(storage.as_ref(), archive.env().clock.as_ref())).await?;
+    }
     adopt_heads(&archive, &reconciled).await?;
     match refuse_lost_ranges(&archive).await {
         Err(lost) if lost.code == Code::ArchiveDamaged => {

@@ -9,21 +9,61 @@ use pitr_archive::catalog::migrate;
 use pitr_authority::election::COORDINATORS;
 use pitr_failure::{Code, Failure};
 use pitr_format::catalog::FORMAT;
-use pitr_foundation::cluster::{Cluster, members};
+use pitr_foundation::cluster::Cluster;
+use pitr_foundation::cluster::members::{self, Member};
 use pitr_foundation::time;
+use tokio::time::Instant;
 
 /// A coordinator gives up its claim when its task is stopped, but also when it hands over to another one.
 const IDLE_AFTER_RELEASE: Duration = Duration::from_secs(10 * 60);
 /// A claim that was never given up belongs to a lost cluster, or to a paused task.
 const IDLE_WITHOUT_RELEASE: Duration = Duration::from_secs(7 * 24 * 3600);
 
-/// Migrates the archive of a task for its coordinator. Returns false if that has to wait for an older `serve`.
-pub async fn for_coordinator(cluster: &Cluster, archive: &Archive) -> Result<bool, Failure> {
-    if archive.catalog().is_outdated() && find_older_serve(cluster).await?.is_some() {
-        return Ok(false);
+/// A sidecar that is absent may come back with its old version. One that stays away is taken to be gone.
+const ABSENT_SIDECAR_WAIT: Duration = Duration::from_secs(3600);
+
+/// The migration of the archive of a task, as its coordinator attempts it.
+#[derive(Default)]
+pub struct Migration {
+    /// Since when the only obstacle has been a store without a sidecar.
+    incomplete_since: Option<Instant>,
+}
+
+impl Migration {
+    /// Returns false if it has to wait for an older `serve`.
+    pub async fn attempt(&mut self, cluster: &Cluster, archive: &Archive) -> Result<bool, Failure> {
+        if archive.catalog().is_outdated() && self.must_wait(cluster, archive).await? {
+            return Ok(false);
+        }
+        run(archive).await?;
+        Ok(true)
     }
-    run(archive).await?;
-    Ok(true)
+
+    async fn must_wait(&mut self, cluster: &Cluster, archive: &Archive) -> Result<bool, Failure> {
+        if find_older_serve(cluster).await?.is_some() {
+            self.incomplete_since = None;
+            return Ok(true);
+        }
+
+        let has_sidecars = archive.claim().is_none_or(|claim| !claim.by_stores);
+        let stores = members::stores(cluster).await?;
+        if !has_sidecars || stores.iter().all(|store| store.sidecar.is_some()) {
+            return Ok(false);
+        }
+        Ok(self
+            .incomplete_since
+            .get_or_insert_with(Instant::now)
+            .elapsed()
+            < ABSENT_SIDECAR_WAIT)
+    }
+}
+
+/// Describes a running `serve` that cannot read an archive. As a coordinator, it would record no change that bypasses the log.
+pub async fn locked_out(cluster: &Cluster, archive: &Archive) -> Result<Option<String>, Failure> {
+    if archive.catalog().is_outdated() || archive.catalog().generation == 0 {
+        return Ok(None);
+    }
+    Ok(describe_older(&running(cluster).await?))
 }
 
 /// Migrates an archive for a command that must write, unless a task is using it. Returns whether it has the current format.
@@ -50,12 +90,12 @@ pub async fn require(archive: &Archive) -> Result<(), Failure> {
     Err(Failure::new(Code::UpgradeUnfinished, what).at(&archive.info.uri))
 }
 
-/// Fails while a `serve` runs that would refuse a new archive.
+/// Fails while a `serve` runs that would refuse an archive of the current format.
 pub async fn refuse_older_serve(cluster: &Cluster) -> Result<(), Failure> {
     let Some(process) = find_older_serve(cluster).await? else {
         return Ok(());
     };
-    let what = format!("{process} has an older version, which cannot write a new archive");
+    let what = format!("{process} has an older version, which cannot write this archive");
     Err(Failure::new(Code::UpgradeUnfinished, what))
 }
 
@@ -84,16 +124,26 @@ fn is_in_use(archive: &Archive) -> bool {
 /// Describes a running `serve` that is not known to read the current format.
 async fn find_older_serve(cluster: &Cluster) -> Result<Option<String>, Failure> {
     let (candidates, _) = cluster.etcd.get_prefix(COORDINATORS.as_bytes()).await?;
-    let stores = members::stores(cluster).await?;
-    let mut running = members::coordinators(&cluster.etcd).await?;
-    running.extend(stores.into_iter().filter_map(|store| store.sidecar));
-
-    let older = running.iter().find(|member| member.archive_format < FORMAT);
-    if let Some(member) = older {
-        return Ok(Some(format!("the `serve` on host {}", member.host)));
+    let running = running(cluster).await?;
+    if let Some(older) = describe_older(&running) {
+        return Ok(Some(older));
     }
 
     let known: HashSet<_> = running.iter().map(|it| it.daemon.as_bytes()).collect();
     let unknown = candidates.iter().find(|it| !known.contains(&it.value[..]));
     Ok(unknown.map(|it| format!("the process {}", String::from_utf8_lossy(&it.value))))
+}
+
+async fn running(cluster: &Cluster) -> Result<Vec<Member>, Failure> {
+    let stores = members::stores(cluster).await?;
+    let mut running = members::coordinators(&cluster.etcd).await?;
+    running.extend(stores.into_iter().filter_map(|store| store.sidecar));
+    Ok(running)
+}
+
+fn describe_older(running: &[Member]) -> Option<String> {
+    let older = running
+        .iter()
+        .find(|member| member.archive_format < FORMAT)?;
+    Some(format!("the `serve` on host {}", older.host))
 }

@@ -9,7 +9,9 @@ use pitr_env::Clock;
 use pitr_format::Ts;
 use pitr_format::catalog::{Catalog, HoldEntry, MARKER};
 use pitr_format::finding::{Finding, FindingKind};
-use pitr_storage::{Storage, StorageError, StorageErrorKind};
+use pitr_storage::{Storage, StorageError, StorageErrorKind, empty_if_oversized, if_exists};
+
+use crate::fetch::{ATTEMPTS, get};
 
 /// The pin that retains the whole log after the catalog was lost. The user releases it after checking the other pins.
 pub const LOST_CATALOG_PIN: &str = "catalog-lost";
@@ -28,6 +30,17 @@ pub(super) fn assume_the_worst(catalog: &mut Catalog, clock: &dyn Clock) {
         at: Ts::ZERO,
         made: now,
     });
+}
+
+/// Only its existence matters, so one that cannot be read counts.
+pub(super) async fn has_marker(
+    storage: &dyn Storage,
+    clock: &dyn Clock,
+) -> Result<bool, StorageError> {
+    match empty_if_oversized(get(storage, clock, MARKER, ATTEMPTS).await) {
+        Err(error) if error.is_archived() => Ok(true),
+        read => Ok(if_exists(read)?.is_some()),
+    }
 }
 
 /// Writes the marker, unless it exists.

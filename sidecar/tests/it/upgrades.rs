@@ -53,7 +53,7 @@ fn the_log_advances_beside_an_older_serve_and_the_coordinator_migrates_once_that
     announce_older_serve(&cluster);
 
     let client = Client::of(&cluster);
-    let sidecar = Sidecar::start_with(&cluster, "claim-renewal = \"5s\"\n");
+    let sidecar = Sidecar::start(&cluster);
     client.put(b"key", b"value");
     cluster.wait_checkpoint(client.now());
     wait_until("the coordinator has written the catalog", || {
@@ -67,6 +67,10 @@ fn the_log_advances_beside_an_older_serve_and_the_coordinator_migrates_once_that
     wait_until("the archive is migrated", || {
         archive.dir().join(MARKER).exists()
     });
+    announce_older_serve(&cluster);
+    cluster
+        .run(&["log", "status"])
+        .fails_with(21, &["tikv-7", "older version"]);
     sidecar.stop();
     let catalog = catalog_of(&archive);
     assert_eq!(

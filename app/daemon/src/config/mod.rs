@@ -305,8 +305,8 @@ pub struct StorageConfig {
 #[serde(deny_unknown_fields, rename_all = "kebab-case", default)]
 pub struct LogBackupConfig {
     /// Maximum time between two flushes; at least 1s. A shorter interval loses less data with the cluster, and writes more objects. `auto`:
-    /// between 5s and 3m, by the number of stores and `retention`. If this is set neither here nor in TiKV, `auto` applies to the task in
-    /// `storage.url`. `check` warns if TiKV's own log does not follow it.
+    /// between 5s and 3m, by the number of stores and `retention`. If this is set neither here nor in TiKV, `auto` applies.
+    /// `check` warns if TiKV's own log does not follow it.
     pub max_flush_interval: Interval,
     /// Amount of buffered changes that starts an early flush, and the maximum size of a log file before compression; at least 64KiB. Memory
     /// use grows with it.

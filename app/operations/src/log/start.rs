@@ -235,6 +235,11 @@ pub async fn start(cluster: &Cluster, request: Request) -> Result<Started, Failu
     if request.source == Source::Builtin && from_the_past {
         advancer::refuse_for_log_from_the_past(cluster).await?;
     }
+    if matches!(found, Found::Nothing { .. })
+        || !catalog::open(storage).await?.catalog().is_outdated()
+    {
+        Box::pin(upgrade::refuse_older_serve(cluster)).await?;
+    }
     let mut probe = None;
     match found {
         Found::Archive(info) => {
@@ -249,7 +254,6 @@ pub async fn start(cluster: &Cluster, request: Request) -> Result<Started, Failu
             }
         }
         Found::Nothing { locked } => {
-            Box::pin(upgrade::refuse_older_serve(cluster)).await?;
             let inspection = &mut inspection;
             let begun =
                 new_archive::begin(cluster, &request, storage, inspection, locked, &mut started);

@@ -81,6 +81,9 @@ pub struct TaskReport {
     /// Why the archive cannot be read; absent if it can.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub archive_problem: Option<String>,
+    /// A running process that cannot read the archive.
+    #[serde(skip)]
+    pub older_serve: Option<String>,
     /// What pins retain outside the retention period; absent if nothing.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pinned: Option<PinnedData>,
@@ -447,6 +450,10 @@ async fn describe(
         Ok(read) => read.long_term(ARCHIVE_TIMEOUT).await,
         Err(_) => LongTermStatus::default(),
     };
+    let older_serve = match &looked {
+        Ok(read) => Box::pin(pitr_timeline::upgrade::locked_out(cluster, &read.archive)).await?,
+        Err(_) => None,
+    };
     let (info, facts, pinned, archive_problem) = match looked {
         Ok(read) => (Some(read.info), read.facts, read.pinned, None),
         Err(problem) => (None, ArchiveFacts::default(), None, Some(problem)),
@@ -476,6 +483,7 @@ async fn describe(
         restorable: facts.window().restorable(),
         archive: facts.state,
         archive_problem,
+        older_serve,
         pinned,
         long_term,
         needs_full_copy,

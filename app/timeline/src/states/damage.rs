@@ -112,7 +112,8 @@ async fn record_if_writable(
     repaired: &[Arc<State>],
     found: &[Damage],
 ) -> usize {
-    if timeline.is_read_only {
+    // A write of the index may migrate the archive, which no reader does.
+    if timeline.is_read_only || timeline.archive().catalog().is_outdated() {
         return 0;
     }
     let recording = record(timeline.storage(), repaired, found, Ts::ZERO);

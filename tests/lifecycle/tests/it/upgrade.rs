@@ -158,3 +158,20 @@ async fn the_loss_of_the_catalog_is_noticed_in_both_formats() {
         assert!(findings.any(|found| found.kind == FindingKind::Unmonitored));
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_catalog_of_format_1_in_a_migrated_archive_counts_as_a_lost_one() {
+    let storage = format_1();
+    let clock = Env::default().clock;
+    let old = storage.contents().objects[CURRENT].bytes.clone();
+    migrate(&*storage, &*clock).await.unwrap();
+    storage.contents().objects.retain(|path, _| path == MARKER);
+    storage.contents().set(CURRENT, old);
+
+    let is_lost = |catalog: Catalog| catalog.holds.iter().any(|pin| pin.name == "catalog-lost");
+    assert!(is_lost(catalog_of(&storage).await));
+    update(&*storage, &*clock, |catalog| catalog.holds.clear())
+        .await
+        .unwrap();
+    assert!(!is_lost(catalog_of(&storage).await));
+}

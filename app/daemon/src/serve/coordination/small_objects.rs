@@ -11,7 +11,8 @@ use pitr_failure::Failure;
 use pitr_format::claim::Claim;
 use pitr_foundation::cluster::Cluster;
 use pitr_storage::SharedStorage;
-use pitr_timeline::{archive, catalog, repair, upgrade};
+use pitr_timeline::upgrade::Migration;
+use pitr_timeline::{archive, catalog, repair};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -41,8 +42,8 @@ pub(super) struct SmallObjects {
     task: Task,
     /// The claim that was last recorded in the catalog, and when all objects were checked with it.
     checked: Option<(Claim, Instant)>,
-    /// When the archive was last found to be migrated.
-    migrated: Option<Instant>,
+    /// `None` once the archive has the current format.
+    migration: Option<Migration>,
 }
 
 impl SmallObjects {
@@ -52,7 +53,7 @@ impl SmallObjects {
             storage: storage.clone(),
             task: task.clone(),
             checked: None,
-            migrated: None,
+            migration: Some(Migration::default()),
         }
     }
 
@@ -102,24 +103,20 @@ impl SmallObjects {
         Ok(())
     }
 
-    /// This is repeated, because it also restores the marker of the catalog.
     async fn migrate(&mut self) -> Result<(), Failure> {
-        if self
-            .migrated
-            .is_some_and(|at| at.elapsed() < CHECK_INTERVAL)
-        {
+        let Some(migration) = &mut self.migration else {
             return Ok(());
-        }
+        };
 
         let archive = catalog::open(&self.storage).await?;
-        if !upgrade::for_coordinator(&self.cluster, &archive).await? {
+        if !migration.attempt(&self.cluster, &archive).await? {
             return Ok(());
         }
         if archive.catalog().is_outdated() {
             let task = &self.task.name;
             tracing::info!(task, "migrated the archive; older versions now refuse it");
         }
-        self.migrated = Some(Instant::now());
+        self.migration = None;
         Ok(())
     }
 

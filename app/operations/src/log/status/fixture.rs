@@ -32,6 +32,7 @@ pub fn report(lag_seconds: f64, code: Option<&str>) -> Vec<TaskReport> {
             ..ArchiveState::default()
         },
         archive_problem: None,
+        older_serve: None,
         pinned: None,
         long_term: LongTermStatus::default(),
         restorable: Vec::new(),

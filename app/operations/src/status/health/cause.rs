@@ -132,6 +132,8 @@ pub enum Cause<'a> {
     Conflict(&'a str),
     /// Pins retain data outside the retention period.
     Pinned(&'a PinnedData),
+    /// This process cannot read the archive, and so records no change that bypasses the log.
+    OlderServe(&'a str),
     /// The task can crash a store or expose data.
     Unsafe(&'a Hazard),
     /// The files of a JuiceFS volume would be restored without their contents.
@@ -192,7 +194,7 @@ impl Cause<'_> {
             Cause::BrBackups(_) => ("br_backups", Warning),
             Cause::Conflict(_) => ("settings", Warning),
             Cause::Pinned(_) => ("pinned", Warning),
-            Cause::Unsafe(_) => ("unsafe", Fault),
+            Cause::Unsafe(_) | Cause::OlderServe(_) => ("unsafe", Fault),
             Cause::VolumeContents(_) => ("volume_contents", Fault),
         }
     }
@@ -333,6 +335,7 @@ impl Cause<'_> {
             Cause::IndexRepair => advice!["run the SQL that a restore prints, or take a snapshot: ", NextCommand::snapshot_create()],
             Cause::OnlyBr => "restore SQL data with `br`, or wait for the next snapshot".into(),
             Cause::BrBackups(br) => br.action.as_ref().map(with_archive).unwrap_or_default(),
+            Cause::OlderServe(_) => "upgrade it, and then take a snapshot".into(),
             Cause::Unsafe(hazard) => Advice::from(&*hazard.action),
             Cause::VolumeContents(fault) => fault.action.clone(),
         }
@@ -460,6 +463,7 @@ impl fmt::Display for Cause<'_> {
             }
             Cause::Conflict(what) => f.write_str(what),
             Cause::Pinned(pinned) => pinned.fmt(f),
+            Cause::OlderServe(process) => write!(f, "{process} has an older version, which cannot read the archive"),
             Cause::Unsafe(hazard) => f.write_str(&hazard.what),
             Cause::VolumeContents(fault) => f.write_str(&fault.reason),
         }

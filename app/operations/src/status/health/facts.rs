@@ -41,6 +41,7 @@ pub struct TaskFacts<'a> {
     pub(super) archive: &'a ArchiveState,
     pub(super) window: RecoveryWindow,
     pub(super) archive_problem: Option<&'a str>,
+    pub(super) older_serve: Option<&'a str>,
     pub(super) needs_first_snapshot: bool,
     pub(super) snapshot_problem: Option<&'a str>,
     pub(super) pinned: Option<&'a PinnedData>,
@@ -72,6 +73,7 @@ impl<'a> TaskFacts<'a> {
             archive: &task.archive,
             window: task.archive.window(),
             archive_problem: task.archive_problem.as_deref(),
+            older_serve: task.older_serve.as_deref(),
             needs_first_snapshot: lacks_snapshot(&task.archive)
                 || (task.needs_full_copy == Some(true) && task.archive.snapshots.is_empty()),
             snapshot_problem: task.snapshot_problem.as_deref(),
@@ -119,6 +121,7 @@ impl<'a> TaskFacts<'a> {
             archive: &task.archive,
             window: task.archive.window(),
             archive_problem: task.archive_problem.as_deref(),
+            older_serve: None,
             needs_first_snapshot: lacks_snapshot(&task.archive),
             snapshot_problem,
             pinned: task.pinned.as_ref(),

@@ -88,6 +88,7 @@ fn assess_writers<'a>(task: &'a TaskFacts<'a>, causes: &mut Vec<Cause<'a>>) {
     let unserved =
         select(|store| store.state == StateOnStore::NoSidecar && store.read_from.is_none());
     causes.extend(unserved.map(Cause::NoSidecar));
+    causes.extend(task.older_serve.map(Cause::OlderServe));
     causes.extend(select(|store| store.read_from.is_some()).map(Cause::CapturedRemotely));
     causes.extend(task.stores.iter().find_map(|store| match &store.state {
         StateOnStore::Known(state) => failing(Some(store), state),
