@@ -25,7 +25,7 @@ const ABSENT_SIDECAR_WAIT: Duration = Duration::from_secs(3600);
 /// The migration of the archive of a task, as its coordinator attempts it.
 #[derive(Default)]
 pub struct Migration {
-    /// Since when the only obstacle has been a store without a sidecar.
+    /// Since when the only obstacle has been a store without a sidecar, or a process of an unknown version.
     incomplete_since: Option<Instant>,
 }
 
@@ -40,14 +40,16 @@ impl Migration {
     }
 
     async fn must_wait(&mut self, cluster: &Cluster, archive: &Archive) -> Result<bool, Failure> {
-        if find_older_serve(cluster).await?.is_some() {
+        let running = running(cluster).await?;
+        if describe_older(&running).is_some() {
             self.incomplete_since = None;
             return Ok(true);
         }
 
         let has_sidecars = archive.claim().is_none_or(|claim| !claim.by_stores);
         let stores = members::stores(cluster).await?;
-        if !has_sidecars || stores.iter().all(|store| store.sidecar.is_some()) {
+        let lacks_sidecar = has_sidecars && stores.iter().any(|store| store.sidecar.is_none());
+        if !lacks_sidecar && !has_unknown_candidate(cluster, &running).await? {
             return Ok(false);
         }
         Ok(self
@@ -92,7 +94,7 @@ pub async fn require(archive: &Archive) -> Result<(), Failure> {
 
 /// Fails while a `serve` runs that would refuse an archive of the current format.
 pub async fn refuse_older_serve(cluster: &Cluster) -> Result<(), Failure> {
-    let Some(process) = find_older_serve(cluster).await? else {
+    let Some(process) = describe_older(&running(cluster).await?) else {
         return Ok(());
     };
     let what = format!("{process} has an older version, which cannot write this archive");
@@ -121,17 +123,11 @@ fn is_in_use(archive: &Archive) -> bool {
     archive.closed_at().is_none() && time::lag(time::local_now(), last_progress) < limit
 }
 
-/// Describes a running `serve` that is not known to read the current format.
-async fn find_older_serve(cluster: &Cluster) -> Result<Option<String>, Failure> {
+/// Returns whether a candidate for coordinator has not said which formats it can write.
+async fn has_unknown_candidate(cluster: &Cluster, running: &[Member]) -> Result<bool, Failure> {
     let (candidates, _) = cluster.etcd.get_prefix(COORDINATORS.as_bytes()).await?;
-    let running = running(cluster).await?;
-    if let Some(older) = describe_older(&running) {
-        return Ok(Some(older));
-    }
-
     let known: HashSet<_> = running.iter().map(|it| it.daemon.as_bytes()).collect();
-    let unknown = candidates.iter().find(|it| !known.contains(&it.value[..]));
-    Ok(unknown.map(|it| format!("the process {}", String::from_utf8_lossy(&it.value))))
+    Ok(candidates.iter().any(|it| !known.contains(&it.value[..])))
 }
 
 async fn running(cluster: &Cluster) -> Result<Vec<Member>, Failure> {

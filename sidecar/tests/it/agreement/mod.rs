@@ -29,6 +29,8 @@ enum Remedy {
     Automatic,
     /// `serve` takes none, but the user can.
     Manual,
+    /// `serve` takes one after its next check of the log, unless the user is faster.
+    Eventual,
     /// `serve` repairs the archive when it starts.
     Repair,
     /// The log cannot continue.
@@ -67,7 +69,7 @@ hazards! {
     import:                   note_import,             [Exact,    Refused,  Refused],  Automatic;
     gap_after_gc:             accept_gap,              [Exact,    Refused,  Refused],  Automatic;
     uncaptured_r_keys:        log_with_older_sidecar,  [Unproven, Unproven, Unproven], Automatic;
-    unsealed_log:             log_without_proof,       [Unproven, Unproven, Unproven], Manual;
+    unsealed_log:             log_without_proof,       [Unproven, Unproven, Unproven], Eventual;
     verify_live_differs:      find_difference,         [Exact,    Inexact,  Inexact],  Automatic;
     closed_history:           close_history,           [Exact,    Refused,  Exact],    Impossible;
     rolled_back_cluster:      roll_back_cluster,       [Exact,    Exact,    Exact],    Impossible;
@@ -133,7 +135,7 @@ fn examine(hazard: &Hazard, compare: impl Fn(&str, Grade, Vec<Answer>)) {
             sidecar.stop();
             Exact
         }
-        Remedy::Automatic | Remedy::Manual => latest,
+        Remedy::Automatic | Remedy::Manual | Remedy::Eventual => latest,
     };
     let sidecar = scene.serve_without_jobs();
     compare(
@@ -146,7 +148,7 @@ fn examine(hazard: &Hazard, compare: impl Fn(&str, Grade, Vec<Answer>)) {
         return;
     }
 
-    let after = scene.recover(hazard.remedy == Remedy::Automatic);
+    let after = scene.recover(hazard.remedy);
     compare(
         "after",
         Exact,
@@ -217,7 +219,7 @@ fn the_pin_of_a_stopped_standby_is_reported_with_its_cost_until_it_is_released()
             .sum::<u64>()
     };
     let bytes = size(scene.files("bases", "")) + size(scene.files("v1", ".log"));
-    scene.recover(false);
+    scene.recover(Remedy::Manual);
     let pinned = || scene.cluster.log_status()["tasks"][0]["pinned"].clone();
     assert!(pinned().is_null(), "it has retained nothing yet");
     scene

@@ -101,7 +101,8 @@ impl Scene {
     }
 
     /// Continues the log with all jobs, and returns a time after a new snapshot. Checks whether `serve` takes that by itself.
-    pub fn recover(&mut self, is_automatic: bool) -> Point {
+    pub(super) fn recover(&mut self, remedy: super::Remedy) -> Point {
+        let is_automatic = remedy == super::Remedy::Automatic;
         let sidecar =
             Sidecar::start_with_args(&self.cluster, SETTINGS, &["-s", &self.archive.url()]);
         let has_taken_one = || sidecar.said().contains("a snapshot was taken");
@@ -112,10 +113,13 @@ impl Scene {
             for _ in 0..3 {
                 self.wait_archived();
             }
-            self.cluster.run(&["snapshot", "create", "--json"]).json();
+            // One of `serve` may be running.
+            wait_until("the user takes a snapshot", || {
+                self.cluster.run(&["snapshot", "create", "--json"]).code == 0
+            });
         }
         let after = self.log("e");
-        assert_eq!(has_taken_one(), is_automatic);
+        assert!(has_taken_one() == is_automatic || remedy == super::Remedy::Eventual);
         sidecar.stop();
         after
     }
