@@ -48,7 +48,7 @@ class RecoveryPoint(unittest.TestCase):
         # Sidecars poll the keys that begin with `r`.
         for archive, key in (self.archive, b"r1"), (other, b"z1"):
             at = commit(self.client, {key: b"value"})
-            wait_until("the flush", START_SECONDS, lambda archive=archive, at=at: archived_checkpoint(archive) >= at)  # type: ignore[misc]
+            wait_until("the flush", START_SECONDS, lambda archive=archive, at=at: archived_checkpoint(archive) >= at)
             self.place.tikv_pitr("log", "flush", "-u", self.cluster.pd, "--task-name", "pitr" if archive == self.archive else "other")
             self.assertEqual(len(self.place.tikv_pitr("scan", "-s", archive, "--json").splitlines()), 1)
         self.assertIn("the stores are asked to flush every 5s", self.place.tikv_pitr("status", "-u", self.cluster.pd, ends=(0, 21)))

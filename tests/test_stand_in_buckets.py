@@ -1,7 +1,7 @@
 """The life cycle of an archive on stand-ins for the vendors of S3 services, and the refusal of servers that break a promise of S3."""
 
 from harness import stand_in_buckets as services
-from harness.life_cycle import ARCHIVE, WithBucket
+from harness.life_cycle import WithBucket
 from harness.workplace import START_SECONDS, Failure
 
 

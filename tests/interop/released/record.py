@@ -16,7 +16,17 @@ from harness.import_client import new
 from harness.months import CHANGING, Months, new_key
 from harness.parts import Cluster, Sidecar
 from harness.polling import commit
-from harness.releases import KEY_PREFIX, RECORDINGS, RELEASES, RELEASES_WITH_STANDBY, RELEASES_WITH_STATES, STANDBY_KEYS, archived_checkpoint, digest, log_start_flags
+from harness.releases import (
+    KEY_PREFIX,
+    RECORDINGS,
+    RELEASES,
+    RELEASES_WITH_STANDBY,
+    RELEASES_WITH_STATES,
+    STANDBY_KEYS,
+    archived_checkpoint,
+    digest,
+    log_start_flags,
+)
 from harness.txn_client import TxnClient
 from harness.workplace import ROOT, START_SECONDS, Failure, Workplace, end, say, wait_until
 
