@@ -101,6 +101,7 @@ class S3Server(StorageServer):
 
     def send(self, service, method, path, query, body, more_headers=()):
         """A request that the owner has signed; its answer."""
+        path = urllib.parse.quote(path, safe="/%")
         now, digest = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime()), hashlib.sha256(body).hexdigest()
         scope, signed = f"{now[:8]}/us-east-1/{service}/aws4_request", "host;x-amz-content-sha256;x-amz-date"
         headers = f"host:{self.addr}\nx-amz-content-sha256:{digest}\nx-amz-date:{now}\n"
