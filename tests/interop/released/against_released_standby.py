@@ -1,6 +1,7 @@
 """A standby that the released version has set up, continued and promoted by this one."""
 
 import os
+import pathlib
 import shutil
 import signal
 import tempfile
@@ -30,8 +31,10 @@ class ReleasedStandby(unittest.TestCase):
         source, target = Cluster(self.place, "source").start(), Cluster(self.place, "standby").start()
         self.source, self.target = TxnClient(source.pd), TxnClient(target.pd)
         self.standby = Standby(self.place, target, f"local://{self.place.path('archive')}")
-        self.place.tikv_pitr("log", "start", "-u", source.pd, "--task-name", "demo", "-s", self.standby.archive)
+        self.place.run(self.released, "log", "start", "-u", source.pd, "--task-name", "demo", "-s", self.standby.archive)
         self.sidecar = Sidecar(self.place, source, self.standby.archive)
+        # Followers are upgraded first.
+        self.sidecar.program = pathlib.Path(self.released)
         self.sidecar.start()
         self.sidecar.wait_running()
         self.source.begin().put_together([b"old"], [b"1"])
