@@ -19,6 +19,7 @@ pub mod cloud;
 mod durable_file;
 pub mod error;
 pub mod fault;
+mod foreign;
 #[doc(hidden)]
 pub mod intercept;
 mod keys;
@@ -116,7 +117,8 @@ pub trait Storage: Send + Sync {
     async fn head(&self, path: &str) -> Result<Option<ObjectInfo>>;
 
     /// Every object whose name begins with `prefix` (any string, not only whole parts; empty =
-    /// all), sorted by name. Unfinished writes are never listed. A root that does not exist is
+    /// all), sorted by name. Unfinished writes and the files of other programs, such as `.DS_Store`, are never listed.
+    /// A root that does not exist is
     /// [`StorageErrorKind::NotFound`], so that a mistyped archive is not taken for an empty one.
     async fn list(&self, prefix: &str) -> Result<Vec<ObjectInfo>>;
 

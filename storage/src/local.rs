@@ -26,7 +26,8 @@ use crate::durable_file::{DurableWriter, Existing, Requires};
 use crate::error::{Context, StorageError, StorageErrorKind};
 use crate::object_reader::{ObjectReader, is_listed};
 use crate::{
-    ObjectInfo, ObjectVersion, Payload, Result, SharedKeys, Storage, folders_by_listing, name,
+    ObjectInfo, ObjectVersion, Payload, Result, SharedKeys, Storage, folders_by_listing, foreign,
+    name,
 };
 
 /// A storage in a directory of this machine.
@@ -277,7 +278,8 @@ fn visit_files(
             let name = folder
                 .zip(entry.file_name().to_str())
                 .map(|(folder, file)| [folder, separator, file].concat());
-            if name.is_some_and(|name| !is_wanted(&name)) {
+            // Before it is looked at: the lock of Emacs is a broken link.
+            if name.is_some_and(|name| !is_wanted(&name) || foreign::is_foreign(&name)) {
                 continue;
             }
             let path = entry.path();

@@ -17,6 +17,7 @@ pub async fn conformance(storage: SharedStorage) {
     listings_are_sorted_and_filtered_by_any_prefix(&storage).await;
     an_object_that_was_written_again_has_another_version(&storage).await;
     a_listing_can_begin_behind_any_name(&storage).await;
+    files_of_other_programs_are_not_listed(&storage).await;
     deletion_is_idempotent(&storage).await;
     missing_objects_are_not_found(&storage).await;
     names_that_leave_the_storage_are_refused(&storage).await;
@@ -258,6 +259,32 @@ async fn listings_are_sorted_and_filtered_by_any_prefix(storage: &SharedStorage)
         storage.delete(&info.path).await.unwrap();
     }
     assert_eq!(list("").await, [""; 0]);
+}
+
+async fn files_of_other_programs_are_not_listed(storage: &SharedStorage) {
+    let foreign = [
+        ".DS_Store",
+        "v1/._1.meta",
+        "v1/.1.meta.Xy12Ab",
+        "v1/1.meta~",
+        "v1/1.meta.5a3c.partial",
+        "v1/Thumbs.db",
+        "v1/@eaDir/1.meta",
+        "v1/.~tmp~/1.meta",
+    ];
+    let own = "v1/2.meta";
+    for name in foreign.iter().chain([&own]) {
+        storage.put(name, "x".into()).await.unwrap();
+    }
+
+    let listed = storage.list("").await.unwrap();
+    assert_eq!(Vec::from_iter(listed.iter().map(|it| &it.path)), [own]);
+    let first = storage.list_after("v1/", "", 1).await.unwrap();
+    assert_eq!(first[0].object.path, own);
+
+    for name in foreign.iter().chain([&own]) {
+        storage.delete(name).await.unwrap();
+    }
 }
 
 async fn a_listing_can_begin_behind_any_name(storage: &SharedStorage) {
