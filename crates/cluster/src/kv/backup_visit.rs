@@ -33,6 +33,14 @@ use crate::stores::StoreChannels;
 /// renews that every 15 s, so a timestamp of this age causes no warning.
 pub const BACKUP_AGE: Duration = Duration::from_secs(20);
 const READS_PER_YIELD: u64 = 1024;
+/// A store answers only after it has uploaded its files, which hold up to 384 MiB by default, and the last key may exceed that.
+const MAX_BYTES_PER_RESPONSE: u64 = 512 << 20;
+
+/// How long a store may upload before it answers a request with this rate limit. Zero without a limit.
+pub fn upload_time(bytes_per_second: u64) -> Duration {
+    let seconds = MAX_BYTES_PER_RESPONSE.checked_div(bytes_per_second);
+    Duration::from_secs(seconds.unwrap_or(0))
+}
 
 /// What a store has answered for a region.
 #[derive(Debug)]
@@ -78,7 +86,7 @@ pub struct BackupVisit {
 }
 
 impl BackupVisit {
-    /// `response_timeout` is the time that a store may take for its next region.
+    /// `response_timeout` is the time that a store may take for its next region, besides the [`upload_time`] of the request.
     pub fn new(
         stores: Arc<StoreChannels>,
         regions: RegionVisit,
@@ -174,10 +182,11 @@ impl BackupVisit {
             };
 
             let stores = self.stores.clone();
+            let limit = self.response_timeout + upload_time(request.rate_limit);
             let call = Call {
                 store_id,
                 hull,
-                responses: send(stores, store_id, request, self.response_timeout),
+                responses: send(stores, store_id, request, limit),
             };
             self.running.push(call.receive());
         }

@@ -31,7 +31,7 @@ mod write;
 mod written_since;
 
 pub use backup_plan::{BackupPlan, RequestSize};
-pub use backup_visit::{BACKUP_AGE, BackupReply, BackupVisit};
+pub use backup_visit::{BACKUP_AGE, BackupReply, BackupVisit, upload_time};
 pub(crate) use backup_visit::{incremental_backup, with_ranges};
 pub use changes::{Change, complement};
 pub(crate) use column_changes::{ColumnChangeReader, ColumnChanges};
