@@ -2,11 +2,34 @@
 
 use std::io;
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use axum::Router;
 use pitr_capture::BackgroundTask;
 use pitr_cluster::tls::Security;
 use tokio::net::TcpListener;
+use tokio::time::sleep;
+
+const ADDRESS_RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Waits until the machine has the IP address, which may be assigned after the boot. Other errors are left to the listener.
+pub async fn wait_for_address(address: SocketAddr) {
+    let is_missing = || {
+        let mut any_port = address;
+        any_port.set_port(0);
+        std::net::TcpListener::bind(any_port)
+            .is_err_and(|error| error.kind() == io::ErrorKind::AddrNotAvailable)
+    };
+    if is_missing() {
+        tracing::warn!(
+            "waiting for the address {}, which this machine does not have; if that is a mistake, correct the setting that names {address}",
+            address.ip()
+        );
+    }
+    while is_missing() {
+        sleep(ADDRESS_RETRY_INTERVAL).await;
+    }
+}
 
 /// The server; it ends when this is dropped.
 pub struct Server {

@@ -26,7 +26,13 @@ impl From<KvError> for Failure {
 
 impl From<TlsError> for Failure {
     fn from(error: TlsError) -> Self {
-        Failure::from_error(Code::BadCertificates, &error)
+        let failure = Failure::from_error(Code::BadCertificates, &error);
+        match error {
+            TlsError::NotForServer { .. } => failure.action(
+                "use a certificate that is valid for both servers and clients on this host, such as that of its TiKV",
+            ),
+            _ => failure,
+        }
     }
 }
 

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use axum::Router;
 use axum::http::StatusCode;
 use axum::routing::get;
+use pitr_daemon::server::wait_for_address;
 use pitr_failure::{Code, Failure};
 use prometheus::{Registry, TextEncoder};
 use tokio::net::TcpListener;
@@ -30,6 +31,7 @@ where
         .route("/metrics", get(metrics))
         .route("/healthz", get(async || "ok\n"));
     let served = async {
+        wait_for_address(address).await;
         let listener = TcpListener::bind(address).await?;
         tracing::info!(address = %listener.local_addr()?, "serving metrics");
         axum::serve(listener, pages).await

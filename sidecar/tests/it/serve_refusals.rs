@@ -211,20 +211,26 @@ fn a_place_for_temporary_files_that_cannot_be_used_is_refused_by_name() {
 }
 
 #[test]
-fn an_admin_address_that_is_taken_or_not_ours_has_a_code_of_its_own() {
+fn an_admin_address_that_is_taken_has_a_code_of_its_own() {
     let guard = TcpListener::bind("127.0.0.1:0").unwrap();
     let busy = guard.local_addr().unwrap();
-    for (address, code, pitr) in [
-        (busy.to_string(), 11, "PITR1601"),
-        // Of a network for documentation (RFC 5737).
-        ("203.0.113.1:20190".to_owned(), 3, "PITR1603"),
-    ] {
-        let text = format!(
-            "pd-endpoints = [\"127.0.0.1:1\"]\nstore-id = 1\nstatus-addr = \"{address}\"\n"
-        );
-        let refused = serve(File::of(&text).path());
-        refused.fails_with(code, &[pitr, &address]);
-    }
+    let text =
+        format!("pd-endpoints = [\"127.0.0.1:1\"]\nstore-id = 1\nstatus-addr = \"{busy}\"\n");
+    let refused = serve(File::of(&text).path());
+    refused.fails_with(11, &["PITR1601", &busy.to_string()]);
+}
+
+#[test]
+fn an_address_that_the_machine_does_not_have_yet_is_waited_for() {
+    let cluster = Cluster::start();
+    // Of a network for documentation (RFC 5737).
+    let waiting = Sidecar::start_with_args(&cluster, "", &["--status-addr", "203.0.113.1:20190"]);
+    wait_until("it says why it waits", || {
+        waiting
+            .said()
+            .contains("waiting for the address 203.0.113.1")
+    });
+    waiting.stop();
 }
 
 #[test]

@@ -91,6 +91,25 @@ pub fn page(cluster: &Cluster, sidecar: &Sidecar) -> serde_json::Value {
 }
 
 #[test]
+fn a_sidecar_ignores_a_new_certificate_that_its_peers_would_refuse() {
+    let authority = Authority::new().unwrap();
+    let site = Site::new(&authority);
+    let mut cluster = site.start();
+    let sidecar = site.sidecar(&mut cluster);
+    wait_until("it serves", || sidecar.said().contains("serving"));
+
+    let elsewhere = Subject {
+        names: &["elsewhere.example"],
+        ..Subject::local("sidecar")
+    };
+    site.issue("sidecar", &authority, &elsewhere);
+    wait_until("it names the cause", || {
+        let problem = page(&cluster, &sidecar)["certificate"]["problem"].to_string();
+        problem.contains("subject alternative names lack 127.0.0.1")
+    });
+}
+
+#[test]
 fn a_restore_worker_refuses_the_names_that_its_store_refuses() {
     let authority = Authority::new().unwrap();
     let site = Site::new(&authority);

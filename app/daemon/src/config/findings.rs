@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use pitr_cluster::tls::{Security, Standing};
+use pitr_failure::Failure;
 use pitr_foundation::Source;
 use pitr_foundation::time::{self, DurationScale, Schedule};
 use pitr_operations::preflight::report::{Report, Verdict};
@@ -46,6 +47,14 @@ pub fn look(config: &Config, security: &Security) -> Report {
     }
     for (warning, action) in warnings {
         report.mend("configuration", Verdict::Warn, warning, action);
+    }
+    if let Err(error) = security.check_server(None) {
+        let failure = Failure::from(error);
+        if config.source == Source::Cdc {
+            report.failed("certificate", &failure);
+        } else {
+            report.mend("certificate", Verdict::Warn, failure.what, failure.action);
+        }
     }
     if config.source == Source::Cdc {
         let dir = config.temp_path.clone().unwrap_or_else(std::env::temp_dir);

@@ -35,6 +35,14 @@ pub enum TlsError {
         /// What is wrong with it.
         reason: String,
     },
+    /// Clients would refuse a server that shows the certificate.
+    #[error("{path} cannot be used for a server: {reason}")]
+    NotForServer {
+        /// The certificate file.
+        path: String,
+        /// What it lacks.
+        reason: String,
+    },
     /// The key is not that of the certificate.
     #[error("the key {key} does not belong to the certificate {cert}: {reason}")]
     Mismatch {
@@ -100,6 +108,8 @@ pub(super) struct Loaded {
     pub(super) not_after: i64,
     /// That of our certificate.
     pub(super) common_name: Option<String>,
+    /// Our certificate and its issuers.
+    chain: Vec<CertificateDer<'static>>,
 }
 
 impl Loaded {
@@ -125,9 +135,29 @@ impl Loaded {
         Ok(Loaded {
             common_name: chain.first().and_then(peer::common_name),
             client: client(&provider, &roots, &chain, key.clone_key(), config)?,
-            server: Arc::new(server(&provider, roots, chain, key, config)?),
+            server: Arc::new(server(&provider, roots, chain.clone(), key, config)?),
             server_name: server_name.transpose()?,
             not_after: not_after.unwrap_or_default(),
+            chain,
+        })
+    }
+
+    /// Fails unless our certificate is one for a server. With `address`, it must also have the name that its clients expect.
+    pub(super) fn check_server(
+        &self,
+        address: Option<&str>,
+        config: &TlsConfig,
+    ) -> Result<(), TlsError> {
+        let host = address
+            .map(|address| address.rsplit_once(':').map_or(address, |(host, _)| host))
+            .and_then(|host| ServerName::try_from(host.trim_matches(['[', ']'])).ok());
+        let name = self.server_name.as_ref().or(host.as_ref());
+        let Some(certificate) = self.chain.first() else {
+            return Ok(());
+        };
+        peer::check_server(certificate, name).map_err(|reason| TlsError::NotForServer {
+            path: config.cert_path.display().to_string(),
+            reason,
         })
     }
 }

@@ -86,6 +86,8 @@ struct State {
     looked: Instant,
     reloads: u64,
     complaint: Option<String>,
+    /// The addresses of [`Security::require_server`].
+    served: Vec<String>,
 }
 
 impl Security {
@@ -102,6 +104,7 @@ impl Security {
                 looked: Instant::now(),
                 reloads: 0,
                 complaint: None,
+                served: Vec::new(),
             }),
         };
         Ok(Security(Some(Arc::new(credentials)), None))
@@ -118,6 +121,25 @@ impl Security {
             true => "https",
             false => "http",
         }
+    }
+
+    /// Fails if clients would refuse a server with our certificate. `address` is where they reach it, if that is known.
+    pub fn check_server(&self, address: Option<&str>) -> Result<(), TlsError> {
+        let Some(credentials) = &self.0 else {
+            return Ok(());
+        };
+        credentials
+            .current()
+            .check_server(address, &credentials.config)
+    }
+
+    /// Like [`Security::check_server`]. From now on, changed files are used only if they pass that check too.
+    pub fn require_server(&self, address: &str) -> Result<(), TlsError> {
+        self.check_server(Some(address))?;
+        if let Some(credentials) = &self.0 {
+            credentials.state.lock().served.push(address.to_owned());
+        }
+        Ok(())
     }
 
     /// Looks at the files as a new connection would; `None` in plaintext.
@@ -144,10 +166,18 @@ impl Credentials {
         state.loaded.clone()
     }
 
+    fn parse(&self, files: &Files, served: &[String]) -> Result<Loaded, TlsError> {
+        let loaded = Loaded::parse(files, &self.config)?;
+        for address in served {
+            loaded.check_server(Some(address), &self.config)?;
+        }
+        Ok(loaded)
+    }
+
     fn look(&self, state: &mut State) {
         let complaint = match Files::read(&self.config) {
             Ok(files) if files == state.files => None,
-            Ok(files) => match Loaded::parse(&files, &self.config) {
+            Ok(files) => match self.parse(&files, &state.served) {
                 Ok(loaded) => {
                     tracing::info!(cert = %self.config.cert_path.display(), "changed certificates are used from now on");
                     warn_of_end(&self.config, &loaded);

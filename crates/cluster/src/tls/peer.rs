@@ -3,7 +3,9 @@
 use std::sync::Arc;
 
 use rustls::client::danger::HandshakeSignatureValid;
-use rustls::pki_types::{CertificateDer, UnixTime};
+use rustls::client::verify_server_name;
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::server::ParsedCertificate;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
 use x509_parser::parse_x509_certificate;
@@ -19,6 +21,30 @@ pub(super) fn common_name(certificate: &CertificateDer<'_>) -> Option<String> {
 pub(super) fn not_after(certificate: &CertificateDer<'_>) -> Result<i64, String> {
     let parsed = parse_x509_certificate(certificate).map_err(|error| error.to_string());
     Ok(parsed?.1.validity().not_after.timestamp())
+}
+
+/// Fails, with the reason, if clients that expect `name` would refuse a server with this certificate for its content.
+pub(super) fn check_server(
+    certificate: &CertificateDer<'_>,
+    name: Option<&ServerName<'_>>,
+) -> Result<(), String> {
+    let (_, parsed) = parse_x509_certificate(certificate).map_err(|error| error.to_string())?;
+    let usage = parsed.extended_key_usage().ok().flatten();
+    if usage.is_some_and(|usage| !usage.value.server_auth) {
+        return Err(
+            "it is valid only for clients: its extended key usage lacks `serverAuth`".to_owned(),
+        );
+    }
+    let Some(name) = name else {
+        return Ok(());
+    };
+    let parsed = ParsedCertificate::try_from(certificate).map_err(|error| error.to_string())?;
+    verify_server_name(&parsed, name).map_err(|_| {
+        format!(
+            "its subject alternative names lack {}, at which other processes reach this one",
+            name.to_str()
+        )
+    })
 }
 
 /// Serves clients with certain common names only.

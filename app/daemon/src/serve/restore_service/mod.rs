@@ -202,6 +202,10 @@ impl RestoreService {
             env: self.env.clone(),
             temp_dir: locked_dir.path().to_owned(),
         };
+        // The log of this process must go on.
+        if let Err(error) = security.check_server(Some(&worker.address)) {
+            tracing::warn!("restores cannot use this worker, because {error}");
+        }
         let gate = Arc::new(ImportGate::new(
             worker.cluster.clone(),
             config.allow_unsafe_version,

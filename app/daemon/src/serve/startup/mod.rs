@@ -3,7 +3,7 @@
 pub(super) mod addresses;
 pub(super) mod listeners;
 pub(super) mod memory;
-pub(super) mod secrets;
+mod secrets;
 pub(super) mod startup_check;
 pub(super) mod startup_retry;
 pub(super) mod store;
@@ -28,7 +28,7 @@ use super::capture::br_restores::{self, RunningImports};
 use super::reporting::Reports;
 use super::reporting::task_reporter::TaskReporter;
 use crate::config::Config;
-use crate::server::Server;
+use crate::server::{Server, wait_for_address};
 use startup_retry::retry_startup;
 
 /// A store that this process serves.
@@ -42,6 +42,28 @@ pub(super) struct ConnectedStore {
     pub env: Env,
     /// Serves until dropped.
     pub log_backup: Server,
+}
+
+/// Waits for the certificates and the network addresses, which may appear after the process has started.
+pub(super) async fn prepare(config: &Config) -> Result<Security, Failure> {
+    let security = secrets::load(config).await?;
+    if let Err(error) = security.check_server(None) {
+        if config.source == Source::Cdc {
+            return Err(error.into());
+        }
+        tracing::warn!("clients such as Prometheus will refuse this process, because {error}");
+    }
+
+    let addresses = [
+        Some(config.status_addr),
+        config.log_backup_addr,
+        config.front_status_addr,
+        config.restore.addr,
+    ];
+    for address in addresses.into_iter().flatten() {
+        wait_for_address(address).await;
+    }
+    Ok(security)
 }
 
 /// Connects to PD, however late it comes up.
@@ -78,6 +100,7 @@ pub(super) async fn connect(
         addresses::advertised_admin(config, &store.address, admin),
         addresses::advertised_log_backup(config, &store.address, log_backup.addr()),
     );
+    security.require_server(&me.log_backup_address)?;
     board.update(|page| page.daemon.clone_from(&me.daemon));
     let reporter = Arc::new(TaskReporter::new(&cluster, reports));
     let take_store = || async {
