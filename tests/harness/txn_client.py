@@ -78,10 +78,11 @@ class Refused(Exception):
 class TxnClient:
     """Calls by key; regions and leaders are asked from PD each time."""
 
-    def __init__(self, pd):
-        members = self.unary(grpc.insecure_channel(pd), "/pdpb.PD/GetMembers", new("pdpb.GetMembersRequest"))
+    def __init__(self, pd, connect=grpc.insecure_channel):
+        self.connect = connect
+        members = self.unary(connect(pd), "/pdpb.PD/GetMembers", new("pdpb.GetMembersRequest"))
         # Only the leader gives timestamps.
-        self.pd = grpc.insecure_channel(members.leader.client_urls[0].removeprefix("http://"))
+        self.pd = connect(members.leader.client_urls[0].partition("://")[2])
         self.stores = {}
         self.cluster_id = members.header.cluster_id
 
@@ -110,7 +111,7 @@ class TxnClient:
     def store(self, store_id):
         if store_id not in self.stores:
             address = self.ask_pd("GetStore", store_id=store_id).store.address
-            self.stores[store_id] = grpc.insecure_channel(address)
+            self.stores[store_id] = self.connect(address)
         return self.stores[store_id]
 
     def call(self, method, at, /, raw=False, **fields):

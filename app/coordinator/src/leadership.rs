@@ -30,6 +30,8 @@ pub enum PauseCause {
     TemporaryFailure,
     /// The checkpoint was too far behind.
     Lag,
+    /// The task has got new credentials, and the stores have to [load it again](crate::renewal).
+    Renewal,
 }
 
 /// A checkpoint that GC has passed.

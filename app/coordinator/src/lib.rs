@@ -30,6 +30,7 @@ pub mod pacing;
 mod pipelined;
 pub mod policy;
 pub mod poll;
+pub mod renewal;
 mod repair_schedule;
 pub mod resume;
 mod seal_wait;

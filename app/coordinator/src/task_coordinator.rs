@@ -44,6 +44,7 @@ use crate::own_log::{NO_LOG, NOT_KNOWN_YET, Registration, SpeaksSince};
 use crate::pacing::{self, Event, FLUSH_TIMEOUT, Pacer};
 use crate::policy::{LAG_MESSAGE, LagStage};
 use crate::poll::{Polled, needs_early_polls, poll};
+use crate::renewal;
 use crate::repair_schedule::RepairSchedule;
 use crate::status::{StoreHealth, StoreProgress, TaskProgress};
 use crate::streams::{Heard, client, follow};
@@ -103,6 +104,8 @@ pub(crate) struct TaskCoordinator {
     paused: watch::Receiver<bool>,
     /// Revision of the task's registration.
     registered: i64,
+    /// The task has got new credentials since its start.
+    is_renewed: bool,
     checkpoint: TaskCheckpoint,
     began: Instant,
     streams: BTreeMap<u64, (Endpoint, AbortHandle)>,
@@ -168,6 +171,9 @@ impl TaskCoordinator {
             Some((info, revision)) if info == task.info => revision,
             _ => return Ok(None),
         };
+        let Some(started) = shared.tasks.start_revision(&task.name).await? else {
+            return Ok(None);
+        };
         let stored = shared.tasks.global_checkpoint(&task.name).await?;
         let now = shared.pd.tso().await?;
         let mut checkpoint = TaskCheckpoint::new(
@@ -181,7 +187,17 @@ impl TaskCoordinator {
             Some(sealers) => {
                 checkpoint.require_confirmation();
                 let (begin, seal) = (checkpoint.current(), sealers(task));
-                Some(Witness::begin(shared.clone(), task.clone(), registered, begin, seal).await)
+                Some(
+                    Witness::begin(
+                        shared.clone(),
+                        task.clone(),
+                        registered,
+                        started,
+                        begin,
+                        seal,
+                    )
+                    .await,
+                )
             }
             None => None,
         };
@@ -211,6 +227,7 @@ impl TaskCoordinator {
             task: task.clone(),
             paused: paused.clone(),
             registered,
+            is_renewed: started != registered,
             checkpoint,
             began: Instant::now(),
             streams: BTreeMap::new(),
@@ -248,6 +265,9 @@ impl TaskCoordinator {
         let mut pauses = self.paused.clone();
         let mut tick = interval(self.shared.options.policy.tick());
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        if self.is_renewed && self.task.paused {
+            self.finish_renewal().await;
+        }
         loop {
             let retry_at = self
                 .retry
@@ -850,9 +870,36 @@ impl TaskCoordinator {
         self.page.reason = reason.to_owned();
     }
 
+    /// Runs before any report counts. A task that was paused for another reason stays paused, but the stores have loaded it too.
+    async fn finish_renewal(&mut self) {
+        let recovery = self.shared.options.recovery.clone();
+        if self.is_paused_for_renewal().await {
+            self.try_resume().await;
+        } else if self.witness.is_some() && recovery.check_safe_change(&self.task).await.is_ok() {
+            self.unload().await;
+        }
+        self.restart_task();
+    }
+
+    async fn is_paused_for_renewal(&mut self) -> bool {
+        let pause = self.shared.tasks.pause_value(&self.task.name).await;
+        let recovery = &self.shared.options.recovery;
+        matches!(pause, Ok(Some(value)) if recovery.pause_cause(&value) == PauseCause::Renewal)
+    }
+
+    /// Returns whether the pause could be repeated.
+    async fn unload(&mut self) -> bool {
+        let task = &self.task.name;
+        let unloaded = renewal::unload(&self.shared, task, self.registered).await;
+        unloaded
+            .inspect_err(|error| tracing::warn!(task, %error, "the pause cannot be repeated"))
+            .is_ok()
+    }
+
     /// Resumes a task that nobody asked to be paused. If GC has passed its checkpoint meanwhile, the log continues after
     /// the history that is gone, or stays paused where that is not possible.
     async fn try_resume(&mut self) {
+        let is_unloaded = self.is_paused_for_renewal().await && self.unload().await;
         let shared = self.shared.clone();
         let (tasks, task) = (&shared.tasks, self.task.name.clone());
         let Ok(Some((value, paused))) = tasks.pause_with_revision(&task).await else {
@@ -862,6 +909,7 @@ impl TaskCoordinator {
         let is_allowed = match cause {
             PauseCause::Operator => false,
             PauseCause::TemporaryFailure => true,
+            PauseCause::Renewal => is_unloaded,
             PauseCause::Lag => self.checkpoint.may_resume_after_lag(self.began.elapsed()),
         };
         if !is_allowed {
@@ -875,6 +923,9 @@ impl TaskCoordinator {
         }
         // Somebody may have asked for a pause while the archive was checked.
         match tasks.resume_unchanged(&task, paused).await {
+            Ok(true) if cause == PauseCause::Renewal => {
+                tracing::info!(task, "the stores use the new credentials")
+            }
             Ok(true) => tracing::warn!(task, ?cause, "the paused task was resumed"),
             Ok(false) => {
                 tracing::info!(task, "another process resumed the task, or paused it again")

@@ -122,6 +122,8 @@ struct Store {
     last: TaskLoad,
     /// The registration of the task at that reading.
     registered: i64,
+    /// It has loaded no task since the registration changed.
+    owes_load: bool,
     /// Since when it has been logging an earlier registration.
     outdated_since: Option<Instant>,
     /// After a load that no unload explains: the skipped scans before it, and the flush by which more would be counted.
@@ -171,6 +173,7 @@ impl Store {
         self.loading_at
             .take_if(|at| !has_no_task || now >= *at + EVENT_TIMEOUT);
 
+        self.owes_load = loads == 0 && (self.owes_load || registered != self.registered);
         if loads > 0 || !load.is_loaded {
             self.outdated_since = None;
         } else if registered != self.registered {
@@ -232,6 +235,12 @@ impl TaskLoads {
             Some((*id, fault))
         };
         stores.iter().filter_map(fault_of).collect()
+    }
+
+    /// Whether none of these stores is known to have missed the last change of the registration.
+    pub fn have_loaded_registration(&self, stores: &[u64]) -> bool {
+        let owes_load = |id: &u64| self.0.get(id).is_some_and(|store| store.owes_load);
+        !stores.iter().any(owes_load)
     }
 
     /// The other tasks that some store still logs.
@@ -463,6 +472,26 @@ tikv_log_backup_task_status{task="t"} 0
             ..load(true, [2, 0, 3, 5])
         };
         assert_eq!(fault_after_start(with_another_name), (incomplete, 1));
+    }
+
+    #[test]
+    fn new_credentials_void_the_reports_whichever_event_a_store_handles_first() {
+        // The pause and then the registration; the reverse, which skips the scans.
+        for first in [load(true, [2, 1, 0, 5]), load(false, [2, 1, 3, 5])] {
+            let mut loads = after(&[]);
+            let now = Instant::now();
+            loads.add(7, load(true, [1, 0, 0, 5]), 2, now);
+            assert!(!loads.have_loaded_registration(&[7]));
+            loads.add(7, first.clone(), 2, now);
+            assert!(loads.have_loaded_registration(&[7]));
+
+            loads.expect_reload();
+            loads.add(7, load(false, [2, 2, first.skipped_scans, 5]), 2, now);
+            assert_eq!(fault(&loads, true), None);
+            loads.add(7, load(true, [3, 2, first.skipped_scans, 6]), 2, now);
+            assert_eq!(fault(&loads, false), None, "{first:?}");
+            assert!(loads.take_void_reports(7), "{first:?}");
+        }
     }
 
     #[test]

@@ -75,6 +75,8 @@ pub(crate) struct Witness {
     shared: Arc<Leadership>,
     task: Task,
     registered: i64,
+    /// The revision at which the task was started. The seals continue across new credentials, as the counters of the stores do.
+    started: i64,
     seal: Seal,
     sealing: JoinSet<SealOutcome>,
     seal_wait: SealWait,
@@ -117,10 +119,11 @@ impl Witness {
         shared: Arc<Leadership>,
         task: Task,
         registered: i64,
+        started: i64,
         checkpoint: Ts,
         seal: Seal,
     ) -> Self {
-        let is_new = shared.began.elapsed() > TASKS_LISTED;
+        let is_new = started == registered && shared.began.elapsed() > TASKS_LISTED;
         // Without the stores, there would be neither baselines nor an early scan.
         let mut endpoints = shared.endpoints.clone();
         let _ = timeout(STORES_TIMEOUT, endpoints.wait_for(|it| !it.is_empty())).await;
@@ -130,6 +133,7 @@ impl Witness {
             shared,
             task,
             registered,
+            started,
             seal,
             sealing: JoinSet::new(),
             seal_wait: SealWait::default(),
@@ -342,7 +346,7 @@ impl Witness {
             return Ok(Some(Verdict::Pipelined));
         }
         let mut round = Round {
-            registration: self.registered,
+            registration: self.started,
             begin: self.begin,
             stored: stored.unwrap_or(self.begin),
             candidate,

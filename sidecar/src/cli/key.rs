@@ -5,9 +5,9 @@ use pitr_authority::{AuthorityError, archive_identity};
 use pitr_daemon::storage;
 use pitr_encryption::{KeyError, Keys, MasterKey, rotation};
 use pitr_env::SystemClock;
-use pitr_failure::{Code, Exit, Failure, NextCommand, advice};
+use pitr_failure::{Code, Exit, Failure, NextCommand, advice, command};
 use pitr_format::key_ring::KeyRing;
-use pitr_foundation::storage::{keys_of_task, uri_of_task};
+use pitr_foundation::storage::{keys_of_task, quoted, uri_of_task};
 use pitr_proto::backup::StreamBackupTaskInfo;
 use pitr_storage::SharedStorage;
 use pitr_timeline::archive;
@@ -212,15 +212,17 @@ async fn remove_key(
                     .iter()
                     .any(|used| used.is_same_key(&old))
             {
+                let name = quoted(&task.name);
+                let url = quoted(&storage.uri());
                 return Err(Failure::new(
                     Code::TaskExists,
                     format!("task {:?} still encrypts with {old}", task.name),
                 )
                 .effect("the key ring is unchanged")
                 .action(advice![
-                    "run ",
-                    NextCommand::log_stop(&task.name),
-                    ", start the log with the new key, and run this command again"
+                    "give the task the new key with ",
+                    command!["log start", Cluster, "--task-name {name}", "-s {url}"],
+                    ", and run this command again"
                 ]));
             }
         }

@@ -3,11 +3,13 @@
 import base64
 import hashlib
 import hmac
+import io
 import json
 import re
 import time
 import urllib.parse
 import urllib.request
+import zipfile
 
 from harness.ports import free_port
 from harness.workplace import ANSWER_SECONDS, START_SECONDS, Failure, wait_until
@@ -101,6 +103,12 @@ class S3Server(StorageServer):
 
     def send(self, service, method, path, query, body, more_headers=()):
         """A request that the owner has signed; its answer."""
+        return self.exchange(service, method, path, query, body, more_headers).decode()
+
+    def fetch(self, name: str) -> bytes:
+        return bytes(self.exchange("s3", "GET", f"/{self.BUCKET}/{name}", "", b""))
+
+    def exchange(self, service, method, path, query, body, more_headers=()):
         path = urllib.parse.quote(path, safe="/%")
         now, digest = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime()), hashlib.sha256(body).hexdigest()
         scope, signed = f"{now[:8]}/us-east-1/{service}/aws4_request", "host;x-amz-content-sha256;x-amz-date"
@@ -115,7 +123,7 @@ class S3Server(StorageServer):
         headers["Content-MD5"] = base64.b64encode(hashlib.md5(body).digest()).decode()
         url = f"http://{self.addr}{path}?{query}"
         with urllib.request.urlopen(urllib.request.Request(url, body, headers, method=method), timeout=ANSWER_SECONDS) as answer:
-            return answer.read().decode()
+            return answer.read()
 
     def read_all(self, prefix):
         """The text objects whose names begin with the prefix, up to a thousand."""
@@ -139,6 +147,17 @@ class Minio(S3Server):
         }
         variables = (f"{k}={v}" for k, v in environment.items())
         return "env", *variables, self.program, "server", "--address", self.addr, drive
+
+    def add_user(self, name: str) -> None:
+        """`name` is both keys. Of MinIO's calls that add a user, only the import takes an unencrypted request."""
+        archive = io.BytesIO()
+        with zipfile.ZipFile(archive, "w") as files:
+            files.writestr("iam-assets/users.json", json.dumps({name: {"secretKey": name, "status": "enabled"}}))
+            files.writestr("iam-assets/user_mappings.json", json.dumps({name: {"version": 1, "policy": "readwrite"}}))
+        self.send("s3", "PUT", "/minio/admin/v3/import-iam", "", archive.getvalue())
+
+    def remove_user(self, name: str) -> None:
+        self.send("s3", "DELETE", "/minio/admin/v3/remove-user", f"accessKey={name}", b"")
 
     def keep_deleted(self, kept=True):
         """From now on, what is deleted from the bucket is only hidden; or it is gone again."""

@@ -4,6 +4,7 @@
 //! serve
 //! ├─ startup         listens, connects to PD, finds the store, opens memory and temporary files
 //! ├─ protection      starts or continues the log in `storage.url`
+//! ├─ task_credentials gives that log the credentials of this process
 //! ├─ pitr_capture    takes the store, follows the tasks, and writes their logs
 //! │  └─ capture      its source: the change stream of the store
 //! ├─ coordination    the coordinator, if this process is elected; assigns the jobs
@@ -27,6 +28,7 @@ mod reporting;
 mod restore_service;
 mod startup;
 mod stop;
+mod task_credentials;
 
 use std::sync::Arc;
 
@@ -66,7 +68,7 @@ pub async fn serve_with(
     open_storage: OpenStorage,
 ) -> Result<(), Failure> {
     let security = tokio::select! {
-        loaded = startup::secrets::load(&config) => loaded?,
+        loaded = startup::prepare(&config) => loaded?,
         () = stopped(&mut stop) => return Ok(()),
     };
     let reports = Reports::new(&config, &security)?;
@@ -159,6 +161,7 @@ async fn run_service(
         Coordination::start(config, &cluster, &daemon, claims, jobs.clone(), &reports);
     let help = jobs.start_help();
     let _check = startup_check::start(config, security, &cluster);
+    let _credentials = task_credentials::watch(config, &cluster);
     let _windows = RecoveryWindows::watch(&cluster, open_storage.clone(), &reports);
     let _cluster_watch = cluster_watch::start(config, &cluster, &reports);
     let _temp_disk = env

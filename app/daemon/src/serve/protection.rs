@@ -13,7 +13,6 @@ use pitr_foundation::cluster::Cluster;
 use pitr_foundation::ranges::{self, RawRange};
 use pitr_foundation::time;
 use pitr_operations::log::notes::Note;
-use pitr_operations::log::rotated_credentials;
 use pitr_operations::log::start::{self, Request, Started};
 use pitr_timeline::archive::{self, Found};
 
@@ -113,7 +112,7 @@ async fn register(
     cluster: &Cluster,
     running: Option<Task>,
 ) -> Result<(), StepError> {
-    let mut request = new_log(config, url)?;
+    let mut request = configured_log(config, url.clone().with_keys(load_keys(config)?));
     let Some(running) = running else {
         let archive = request.clouds.open(request.storage_url.location()?)?;
         if let Found::Archive(info) = archive::look(&archive).await?
@@ -168,27 +167,10 @@ async fn register(
     }
     request.task.clone_from(&running.name);
     request.ranges.clone_from(&running.ranges);
-    // First, because the next steps open the archive with the credentials of the task.
-    match Box::pin(rotated_credentials::adopt(cluster, &running, &request)).await {
-        Ok(Some(started)) => {
-            report(&running.name, &started);
-            return Ok(());
-        }
-        Ok(None) => {}
-        // It was stopped, and the next attempt continues its archive.
-        Err(failure) if cluster.tasks.find(&running.name).await?.is_none() => {
-            return Err(StepError::Temporary(failure));
-        }
-        Err(failure) => tracing::warn!(
-            task = running.name,
-            reason = failure.one_line(),
-            "the task keeps its credentials; to try the configured ones again, restart `serve`"
-        ),
-    }
     if !request.storage_url.keys().is_empty() {
         check_keys(config, &running, request.storage_url.keys()).await?;
     }
-    match start::compare(cluster, &request).await {
+    match start::compare(cluster, &request, &running).await {
         Ok(started) => started
             .iter()
             .for_each(|started| report(&running.name, started)),
@@ -248,15 +230,16 @@ fn warn_of_ranges(task: &str, logged: &[RawRange]) {
     }
 }
 
-fn new_log(config: &Config, url: &StorageUrl) -> Result<Request, StepError> {
+/// The log that the configuration describes.
+pub(super) fn configured_log(config: &Config, storage_url: StorageUrl) -> Request {
     let clouds = storage::environment_of(&config.storage);
-    Ok(Request {
+    Request {
         task: config
             .task_name
             .as_deref()
             .unwrap_or(DEFAULT_TASK)
             .to_owned(),
-        storage_url: url.clone().with_keys(load_keys(config)?),
+        storage_url,
         clouds,
         start: None,
         end: None,
@@ -267,7 +250,7 @@ fn new_log(config: &Config, url: &StorageUrl) -> Result<Request, StepError> {
         same_history: false,
         sends_credentials: config.storage.send_credentials_to_tikv,
         metadata_urls: config.metadata_urls(),
-    })
+    }
 }
 
 /// The advice of a refused start may name flags that only `log start` has.

@@ -11,6 +11,7 @@ use jiff::ZonedDateTime;
 use pitr_authority::process::host_name;
 use pitr_coordinator::leadership::PauseCause;
 use pitr_coordinator::policy::LAG_MESSAGE;
+use pitr_coordinator::renewal;
 use pitr_proto::backup::StreamBackupError;
 use prost::Message;
 use schemars::JsonSchema;
@@ -151,6 +152,8 @@ impl Pause {
             PauseCause::TemporaryFailure
         } else if message.starts_with(LAG_MESSAGE) {
             PauseCause::Lag
+        } else if message == renewal::PAUSE_MESSAGE {
+            PauseCause::Renewal
         } else {
             PauseCause::Operator
         }

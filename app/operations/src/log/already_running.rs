@@ -8,7 +8,6 @@ use pitr_failure::{Code, Failure, NextCommand, advice};
 use pitr_format::Ts;
 use pitr_format::place::is_same_place;
 use pitr_foundation::cluster::Cluster;
-use pitr_foundation::source::Source;
 use pitr_foundation::{ranges, storage, time};
 use pitr_proto::backup::StorageBackend;
 use pitr_storage::Location;
@@ -28,16 +27,11 @@ pub(super) async fn find(
         return Ok(None);
     };
     if let Some(difference) = compare_place(&task, request, &destination.backend) {
-        let refused = refuse(&task, difference);
-        if request.source == Source::Builtin {
-            // TiKV reads the registration only when it loads a task.
-            return Err(refused.action(advice![
-                "to change the credentials, run ",
-                NextCommand::log_stop(&task.name),
-                ", then run this command again, which continues the archive"
-            ]));
-        }
-        return Err(refused);
+        return Err(refuse(&task, difference).action(advice![
+            "to change that, run ",
+            NextCommand::log_stop(&task.name),
+            ", then run this command again"
+        ]));
     }
     if request
         .security_config()?
@@ -169,6 +163,7 @@ fn refuse(task: &Task, difference: String) -> Failure {
 
 #[cfg(test)]
 mod tests {
+    use pitr_foundation::source::Source;
     use pitr_proto::backup::StreamBackupTaskInfo;
     use pitr_storage::backend_of_url;
 

@@ -37,8 +37,6 @@ pub enum Note {
     TemporaryCredentials {
         /// When, in seconds since 1970, if that is known.
         end: Option<i64>,
-        /// Who has to get new ones.
-        source: Source,
     },
     /// A certificate authority in the URL of the storage is only known to this command.
     OwnAuthority {
@@ -58,7 +56,7 @@ impl Note {
                 .end
                 .and_then(|end| end.duration_since(UNIX_EPOCH).ok())
                 .and_then(|end| i64::try_from(end.as_secs()).ok());
-            notes.push(Note::TemporaryCredentials { end, source });
+            notes.push(Note::TemporaryCredentials { end });
         }
         if place.ca_path().is_some() {
             notes.push(Note::OwnAuthority { source });
@@ -104,18 +102,14 @@ impl fmt::Display for Note {
                 f,
                 "it is paused: {} resumes it", command!["log resume", Cluster, "--task-name {task}"]
             ),
-            Note::TemporaryCredentials { end, source } => {
+            Note::TemporaryCredentials { end } => {
                 let when = match end {
                     Some(end) => format!("at {}", time::utc_second(*end)),
                     None => "within hours".to_owned(),
                 };
-                let renew = match source {
-                    Source::Cdc | Source::Embedded => "run this command again with new credentials to continue it",
-                    Source::Builtin => "then stop it, and start it again with new credentials",
-                };
                 write!(
                     f,
-                    "the storage's credentials are temporary: they expire {when}, which stops the log; {renew}. For \
+                    "the storage's credentials are temporary: they expire {when}, which stops the log unless it gets new ones. For \
                      permanent access use a role (`role-arn`), or the identity of the processes that write the log"
                 )
             }

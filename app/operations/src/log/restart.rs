@@ -1,5 +1,5 @@
-//! Checks that a log of TiKV's own can be started again before it is stopped. TiKV reads credentials only when it loads a task, so a
-//! change of the storage needs a restart, and nothing holds back GC for a log that stays stopped.
+//! Checks that a log of TiKV's own can be started again before it is stopped. Another storage, or the start of encryption,
+//! needs such a restart, and nothing holds back GC for a log that stays stopped.
 
 use pitr_encryption::{Keys, rotation};
 use pitr_failure::{Code, Failure, NextCommand, advice};
@@ -43,10 +43,7 @@ pub async fn check(
 }
 
 /// Fails if this request might be refused once its task has stopped. Returns its storage, which was not probed.
-pub(super) async fn inspect(
-    cluster: &Cluster,
-    request: &Request,
-) -> Result<SharedStorage, Failure> {
+async fn inspect(cluster: &Cluster, request: &Request) -> Result<SharedStorage, Failure> {
     let task = request.task.as_str();
     request.security_config()?;
     let destination = Destination::open(request).await?;

@@ -71,6 +71,11 @@ pub async fn resume(
         resumed.checkpoint = skip_gap(cluster, task, checkpoint, clouds).await?;
         resumed.lost_after = Some(checkpoint);
     }
+    // A TiKV loads new credentials even during a pause, and would discard its unflushed changes at the resume.
+    let registered = cluster.tasks.registration(task).await?;
+    if registered.map(|(_, revision)| revision) != cluster.tasks.start_revision(task).await? {
+        cluster.tasks.repeat_pause(task).await?;
+    }
     if !cluster.tasks.resume(task).await? {
         resumed.pause = None;
         return Ok(resumed);

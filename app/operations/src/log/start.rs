@@ -39,6 +39,7 @@ use pitr_timeline::archive::{self, Found};
 use pitr_timeline::time_gate::Limit;
 use pitr_timeline::{catalog, upgrade};
 
+use super::new_credentials::Renewal;
 use super::notes::Note;
 use super::status::{holds_keys, note_of_no_keys};
 use super::{already_running, continued_archive, new_archive, new_credentials, plaintext};
@@ -95,6 +96,15 @@ impl Request {
         Ok(())
     }
 
+    /// Whether the credentials of the URL belong into a task that has the storage `registered` now.
+    ///
+    /// Sidecars have their own, except that those of a task which already stores credentials may rely on them.
+    pub(super) fn stores_credentials(&self, registered: Option<&StorageBackend>) -> bool {
+        self.source != Source::Cdc
+            || self.sends_credentials
+            || registered.is_some_and(has_credentials)
+    }
+
     /// The keys as they are registered.
     pub(super) fn security_config(
         &self,
@@ -129,7 +139,7 @@ pub(super) struct Destination {
     pub backend: StorageBackend,
     /// Opened by this process.
     pub storage: SharedStorage,
-    notes: Vec<Note>,
+    pub notes: Vec<Note>,
 }
 
 impl Destination {
@@ -154,20 +164,15 @@ impl Destination {
     }
 
     /// Like [`Destination::open`], without the credentials of the URL where the task does not need them.
-    ///
-    /// Sidecars have their own, except that those of a task which already stores credentials may rely on them.
     async fn for_task(cluster: &Cluster, request: &Request) -> Result<Self, Failure> {
         let mut destination = Destination::open(request).await?;
-        if request.source != Source::Cdc
-            || request.sends_credentials
-            || !has_credentials(&destination.backend)
-        {
+        if !has_credentials(&destination.backend) {
             return Ok(destination);
         }
 
         let running = cluster.tasks.find(&request.task).await?;
         let registered = running.and_then(|(task, _)| task.info.storage);
-        if !registered.as_ref().is_some_and(has_credentials) {
+        if !request.stores_credentials(registered.as_ref()) {
             destination.backend = without_credentials(destination.backend);
             destination.notes.push(Note::CredentialsWithheld);
         }
@@ -195,9 +200,16 @@ pub(super) struct Inspection {
     end_ts: u64,
 }
 
-/// Compares a request with the task of its name, and changes nothing. Fails if they differ; `None` if there is no such task.
-pub async fn compare(cluster: &Cluster, request: &Request) -> Result<Option<Started>, Failure> {
-    let destination = Destination::for_task(cluster, request).await?;
+/// Compares a request with a task, and changes nothing. Fails if they differ in more than their credentials; `None` if the task is gone.
+pub async fn compare(
+    cluster: &Cluster,
+    request: &Request,
+    task: &Task,
+) -> Result<Option<Started>, Failure> {
+    let mut destination = Destination::for_task(cluster, request).await?;
+    if let Some(registered) = &task.info.storage {
+        destination.backend = new_credentials::with_credentials(destination.backend, registered)?;
+    }
     already_running::find(cluster, request, &destination).await
 }
 
@@ -210,15 +222,8 @@ pub async fn start(cluster: &Cluster, request: Request) -> Result<Started, Failu
         backend, storage, ..
     } = &destination;
     let archive_keys = request.storage_url.keys();
-    if let Some(renewed) = new_credentials::asked_for(cluster, &request, backend).await? {
-        return new_credentials::exchange(
-            cluster,
-            renewed,
-            storage,
-            archive_keys,
-            destination.notes.clone(),
-        )
-        .await;
+    if let Some(renewal) = Renewal::of_request(cluster, &request, backend).await? {
+        return Box::pin(renewal.run(cluster, &request, &destination)).await;
     }
     if let Some(running) = already_running::find(cluster, &request, &destination).await? {
         request.record_single_writer(storage).await?;

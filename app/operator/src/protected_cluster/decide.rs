@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use pitr_foundation::time::Schedule;
+use pitr_storage::Location;
 use serde_json::Value;
 
 use super::facts::{ClusterFacts, CopyFacts, Deployed, Facts, LogFacts, Storage};
@@ -37,7 +38,7 @@ pub enum LogChange {
     Pause,
     /// Its pause ends.
     Resume,
-    /// It is removed, so that it can be started with other credentials. That is checked first.
+    /// It is removed, so that it can be started in another storage. That is checked first.
     Stop,
 }
 
@@ -298,11 +299,14 @@ impl Plan {
     fn change_log(&mut self, objects: &Objects<'_>, log: Option<&LogFacts>, start: &JobState) {
         let started_with = self.status.started_with.as_deref();
         let wanted = &objects.storage.version;
-        let has_other_credentials = started_with.is_some_and(|version| version != wanted);
+        let has_changed = started_with.is_some_and(|version| version != wanted);
+        let has_moved = |log: &LogFacts| {
+            !Location::parse(&objects.storage.url).is_ok_and(|place| place.uri() == log.storage)
+        };
         match (log, start) {
-            // TiKV reads credentials only when it loads a task.
-            (Some(_), JobState::Absent)
-                if has_other_credentials && objects.writer == LogWriter::TiKV =>
+            // `log start` gives a running log new credentials, but no other storage.
+            (Some(log), JobState::Absent)
+                if has_changed && has_moved(log) && objects.writer == LogWriter::TiKV =>
             {
                 // A paused one would not be started again.
                 self.log = (!objects.spec.paused).then_some(LogChange::Stop);

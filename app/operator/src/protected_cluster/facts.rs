@@ -83,6 +83,8 @@ pub struct ClusterFacts {
 /// What is known of a log.
 #[derive(Clone, Debug)]
 pub struct LogFacts {
+    /// Where it is written, without credentials.
+    pub storage: String,
     /// Why it was paused, if it is.
     pub paused: Option<String>,
     /// What can be restored.
@@ -184,6 +186,7 @@ impl LogFacts {
         let last = verifications.max_by_key(|run| run.at.tso);
         let long_term = task.long_term.long_term.as_ref();
         Some(LogFacts {
+            storage: task.storage.clone(),
             paused: task
                 .extra_pause_information
                 .as_ref()

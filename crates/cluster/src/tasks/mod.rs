@@ -113,7 +113,7 @@ pub enum TaskError {
     /// A task of that name, or with keys of the ranges asked for.
     #[error(
         "task {existing:?} is already registered with that name or with overlapping key ranges; stop it first \
-         (`tikv-pitr log stop --task-name {existing}`)"
+         (`tikv-pitr log stop -u PD:2379 --task-name {existing}`)"
     )]
     Exists {
         /// The task that is in the way.

@@ -123,11 +123,24 @@ impl TaskRegistry {
 
     /// Changes the registration of revision `registered`, so that everybody reaches the storage of the task with other
     /// credentials. Whatever else belongs to the task stays, its checkpoint above all.
-    pub async fn renew(&self, task: &Task, registered: i64) -> Result<(), TaskError> {
+    ///
+    /// The same transaction writes `pause`, if given. It fails unless the pause key still has the revision `paused`, which is 0 for none.
+    pub async fn renew(
+        &self,
+        task: &Task,
+        registered: i64,
+        paused: i64,
+        pause: Option<Vec<u8>>,
+    ) -> Result<(), TaskError> {
         let key = keys::info(&task.name);
-        let unchanged = compare::unchanged(key.clone(), registered);
-        let put = op::put(key.clone(), task.info.encode_to_vec());
-        if self.etcd.txn(vec![unchanged], vec![put]).await?.succeeded {
+        let pause_key = keys::pause(&task.name);
+        let unchanged = vec![
+            compare::unchanged(key.clone(), registered),
+            compare::unchanged(pause_key.clone(), paused),
+        ];
+        let mut puts = Vec::from_iter(pause.map(|value| op::put(pause_key, value)));
+        puts.push(op::put(key.clone(), task.info.encode_to_vec()));
+        if self.etcd.txn(unchanged, puts).await?.succeeded {
             return Ok(());
         }
         // An answer that was lost looks the same.
@@ -358,6 +371,12 @@ impl TaskRegistry {
             return Ok(None);
         };
         Ok(Some((decode(&kv)?, kv.mod_revision)))
+    }
+
+    /// The revision at which the task was started. Unlike that of its registration, it survives [`TaskRegistry::renew`].
+    pub async fn start_revision(&self, name: &str) -> Result<Option<i64>, TaskError> {
+        let found = self.etcd.get(keys::info(name).as_bytes()).await?;
+        Ok(found.map(|kv| kv.create_revision))
     }
 
     /// Storage checkpoint of each store.

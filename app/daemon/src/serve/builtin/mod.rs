@@ -30,10 +30,10 @@ use tokio::sync::watch;
 use super::coordination::Coordination;
 use super::coordination::archive_claims::ArchiveClaims;
 use super::jobs::JobRunner;
-use super::last_flush;
 use super::reporting::recovery_windows::RecoveryWindows;
 use super::reporting::{Reports, cluster_watch};
 use super::startup::{connect_to_pd, introduce_coordinator, startup_check};
+use super::{last_flush, task_credentials};
 use crate::config::Config;
 use crate::serve::stop::stopped;
 use announcement::Announcement;
@@ -78,6 +78,7 @@ pub(super) async fn serve(
     tracing::info!(cluster = cluster_id, "coordinating {logs}");
     let periods = Periods::of(config.claim_renewal.get());
     let _check = startup_check::start(config, security, &cluster);
+    let _credentials = task_credentials::watch(config, &cluster);
     let _windows = RecoveryWindows::watch(&cluster, open_storage.clone(), &reports);
     let _cluster_watch = cluster_watch::start(config, &cluster, &reports);
     let claims = ArchiveClaims::new(

@@ -45,6 +45,7 @@ fn object(change: impl FnOnce(&mut ProtectedCluster)) -> ProtectedCluster {
 
 fn log() -> LogFacts {
     LogFacts {
+        storage: "s3://b/p".to_owned(),
         paused: None,
         recoverable: Some(Recoverable {
             from: "a".to_owned(),
@@ -179,25 +180,29 @@ fn a_log_that_somebody_stopped_is_started_again() {
 }
 
 #[test]
-fn new_credentials_reach_the_log_in_the_way_of_its_writer() {
+fn new_credentials_reach_the_running_log_and_only_another_storage_stops_it() {
     let started = object(|object| {
         object.status = Some(ProtectedClusterStatus {
             started_with: Some("v0".to_owned()),
             ..ProtectedClusterStatus::default()
         });
     });
-    let by_tikv = planned(
+    for writer in [LogWriter::TiKV, LogWriter::Sidecars] {
+        let plan = planned(&started, &facts(writer, Some(log()), JobState::Absent));
+        assert_eq!(plan.log, None);
+        assert!(applied(&plan).contains(&"Job main-start-v1".to_owned()));
+    }
+
+    let elsewhere = LogFacts {
+        storage: "s3://old/p".to_owned(),
+        ..log()
+    };
+    let moved = planned(
         &started,
-        &facts(LogWriter::TiKV, Some(log()), JobState::Absent),
+        &facts(LogWriter::TiKV, Some(elsewhere), JobState::Absent),
     );
-    assert_eq!(by_tikv.log, Some(LogChange::Stop));
-    assert!(!applied(&by_tikv).contains(&"Job main-start-v1".to_owned()));
-    let by_sidecars = planned(
-        &started,
-        &facts(LogWriter::Sidecars, Some(log()), JobState::Absent),
-    );
-    assert_eq!(by_sidecars.log, None);
-    assert!(applied(&by_sidecars).contains(&"Job main-start-v1".to_owned()));
+    assert_eq!(moved.log, Some(LogChange::Stop));
+    assert!(!applied(&moved).contains(&"Job main-start-v1".to_owned()));
 }
 
 #[test]

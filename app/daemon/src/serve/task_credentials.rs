@@ -1,0 +1,136 @@
+//! Keeps the credentials in the task equal to those that this process is given, also after their files have changed.
+//!
+//! Several processes may have different ones. Each replaces those of the task once, when it gets its own, and after that only if the storage
+//! refuses those of the task. So the newest win, and no two processes take turns.
+
+use std::time::Duration;
+
+use pitr_cluster::backoff::Backoff;
+use pitr_cluster::tasks::{Task, TaskEvent};
+use pitr_failure::Failure;
+use pitr_format::Ts;
+use pitr_foundation::cluster::Cluster;
+use pitr_operations::log::new_credentials::Renewal;
+use pitr_operations::log::start::Request;
+use pitr_proto::backup::StorageBackend;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::protection::configured_log;
+use super::reporting::BackgroundTask;
+use crate::config::{Config, StorageUrl};
+
+/// How often the files with the credentials are read.
+const READ_INTERVAL: Duration = Duration::from_secs(2);
+/// The longest delay before credentials that have failed are tried again. New keys of a cloud need some seconds to become valid.
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(15);
+/// While the task has the credentials of another process, they are tried whenever its checkpoint has stood for this long.
+const STANDSTILL: Duration = Duration::from_secs(15);
+
+/// Runs until the result is dropped. `None` without `storage.url`.
+pub(super) fn watch(config: &Config, cluster: &Cluster) -> Option<BackgroundTask> {
+    let watcher = Watcher {
+        url: config.storage.url.clone()?,
+        config: config.clone(),
+        cluster: cluster.clone(),
+        delivered: None,
+        last_check: None,
+    };
+    Some(BackgroundTask::spawn(watcher.run()))
+}
+
+struct Watcher {
+    config: Config,
+    url: StorageUrl,
+    cluster: Cluster,
+    /// The storage of the task when it last had the credentials of this process.
+    delivered: Option<StorageBackend>,
+    /// When the checkpoint was read last, and its value.
+    last_check: Option<(Instant, Option<Ts>)>,
+}
+
+impl Watcher {
+    async fn run(mut self) {
+        let mut events = self.cluster.tasks.events();
+        let mut backoff = Backoff::new(Duration::from_millis(500), MAX_RETRY_DELAY, 19);
+        let mut task = None;
+        let mut reported = String::new();
+        loop {
+            match timeout(READ_INTERVAL, events.recv()).await {
+                Ok(Some(TaskEvent::Added(added))) if self.config.protects(&added) => {
+                    task = Some(added);
+                }
+                Ok(Some(TaskEvent::Removed(name))) => drop(task.take_if(|task| task.name == name)),
+                Ok(None) => return,
+                Ok(Some(_)) | Err(_) => {}
+            }
+            let Some(task) = &task else { continue };
+
+            let Err(failure) = self.update(task).await else {
+                backoff.reset();
+                reported.clear();
+                continue;
+            };
+            let delay = backoff.next_delay();
+            // The first attempts may precede the election of this process.
+            if delay > READ_INTERVAL && reported != failure.what {
+                tracing::warn!(
+                    task = task.name,
+                    reason = failure.one_line(),
+                    "the task keeps its credentials; the configured ones are tried again"
+                );
+                reported = failure.what;
+            }
+            sleep(delay).await;
+        }
+    }
+
+    /// `known` may be outdated. PD is asked only if it lacks the credentials of this process.
+    async fn update(&mut self, known: &Task) -> Result<(), Failure> {
+        let request = self.request();
+        if Renewal::of_configuration(known, 0, &request)?.is_none() {
+            self.delivered.clone_from(&known.info.storage);
+            return Ok(());
+        }
+        let found = self.cluster.tasks.find(&known.name).await?;
+        let Some((task, registered)) = found.filter(|(task, _)| self.config.protects(task)) else {
+            return Ok(());
+        };
+        let Some(renewal) = Renewal::of_configuration(&task, registered, &request)? else {
+            return Ok(());
+        };
+
+        if self.delivered == Some(renewal.storage()) {
+            let is_needed = self.has_stalled(&task).await?
+                && renewal.is_current_refused(&request.clouds).await?;
+            if !is_needed {
+                return Ok(());
+            }
+        }
+        Box::pin(renewal.apply(&self.cluster, &request)).await?;
+        tracing::info!(
+            task = task.name,
+            "the task continues with the new credentials"
+        );
+        self.delivered = Some(renewal.storage());
+        Ok(())
+    }
+
+    /// The URL is parsed again, because it may name a file with the credentials.
+    fn request(&self) -> Request {
+        let url = StorageUrl::from(self.url.with_credentials().to_owned());
+        configured_log(&self.config, url)
+    }
+
+    /// Returns true at most once in [`STANDSTILL`].
+    async fn has_stalled(&mut self, task: &Task) -> Result<bool, Failure> {
+        if self
+            .last_check
+            .is_some_and(|(at, _)| at.elapsed() < STANDSTILL)
+        {
+            return Ok(false);
+        }
+        let checkpoint = self.cluster.tasks.global_checkpoint(&task.name).await?;
+        let last = self.last_check.replace((Instant::now(), checkpoint));
+        Ok(last.is_some_and(|(_, before)| before == checkpoint))
+    }
+}
