@@ -58,6 +58,11 @@ impl Advice {
         self
     }
 
+    /// Returns whether it has commands as values.
+    pub fn has_commands(&self) -> bool {
+        !self.commands.is_empty()
+    }
+
     /// Returns the same advice with each command replaced by the result of `complete`.
     #[must_use]
     pub fn map_commands(&self, complete: impl Fn(NextCommand) -> NextCommand) -> Self {

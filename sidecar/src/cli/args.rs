@@ -84,7 +84,12 @@ impl PdArgs {
 
     /// Connects to the cluster.
     pub async fn connect(&self) -> Result<Cluster, Failure> {
-        Cluster::connect(&self.endpoints(), &self.security()?).await
+        let cluster = Cluster::connect(&self.endpoints(), &self.security()?).await?;
+        // They only complete advice, and the command reports a failure of PD itself.
+        if let Ok((tasks, _)) = cluster.tasks.list().await {
+            output::set_tasks(&tasks);
+        }
+        Ok(cluster)
     }
 }
 

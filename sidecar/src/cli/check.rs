@@ -10,9 +10,9 @@ use pitr_foundation::{Source, StorageUrl};
 use pitr_operations::preflight::report::{Report, Verdict};
 use pitr_operations::status::check::{self, ConfiguredKey, Request};
 
-use super::Outcome;
 use super::args::{OutputArgs, PdArgs};
 use super::variables::Variables;
+use super::{Outcome, output};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -80,7 +80,8 @@ pub async fn run(args: Args) -> Outcome {
         }
     }
     let report = check::look(seen, &request).await;
-    args.output.show(&report, || report.to_string())?;
+    args.output
+        .show(&report, || output::stored(&report.to_string()))?;
     if args.nagios {
         return Ok(of_nagios(&report));
     }

@@ -619,13 +619,16 @@ impl fmt::Display for DeletedFolder {
             writeln!(f, "  {candidate}")?;
         }
         let [archive, volume, path] = [&self.archive, volume, path].map(|text| quoted(text));
-        writeln!(
-            f,
-            "\nto browse it: `tikv-pitr view --at {tso} -s {archive}`"
-        )?;
-        write!(
-            f,
-            "to copy it: `tikv-pitr volumes recover {path} --volume {volume} --at {tso} -s {archive} --to DIR`"
-        )
+        f.write_str(&output::advice(advice![
+            "\nto browse it: ",
+            command!["view", "--at {tso}", "-s {archive}"],
+            "\nto copy it: ",
+            command![
+                "volumes recover",
+                "{path} --volume {volume} --at {tso}",
+                "-s {archive}",
+                "--to DIR"
+            ]
+        ]))
     }
 }

@@ -222,10 +222,10 @@ fn text(cost: &ArchiveCost) -> String {
             "restore:    about {} to the latest point in time",
             lasting(seconds)
         ),
-        None => format!(
+        None => output::advice(format!(
             "restore:    unknown; to measure it, run `tikv-pitr verify restore -s {}`",
             quoted(&cost.archive)
-        ),
+        )),
     });
     lines.join("\n")
 }

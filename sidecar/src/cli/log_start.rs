@@ -224,7 +224,7 @@ async fn snapshot(
     };
     let Some(due) = due::find_due(cluster, &request, None).await? else {
         output::say(
-            "the log is running, and the archive already has a snapshot; `tikv-pitr snapshot create` takes another",
+            "the log is running, and the archive already has a snapshot; `tikv-pitr snapshot create -u PD:2379` takes another",
         );
         return Ok(None);
     };

@@ -325,14 +325,14 @@ pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     let json = args.iter().any(|arg| arg == "--json");
     output::hide_secrets_of(&args);
     let variable = |name: &str| std::env::var_os(name);
-    let (program, args) = match defaults::complete(Cli::command(), args, variable) {
+    let (mut program, args) = match defaults::complete(Cli::command(), args, variable) {
         Ok(completed) => completed,
         Err(failure) => return end(Err(failure), json),
     };
     let mut warnings = variables::Variables::of_process().command_warnings(&program, &args);
     let matches = program
-        .try_get_matches_from(args)
-        .inspect(output::set_arguments);
+        .try_get_matches_from_mut(args)
+        .inspect(|matches| output::set_arguments(&program, matches));
     let cli = match matches.and_then(|matches| Cli::from_arg_matches(&matches)) {
         Ok(cli) => cli,
         Err(error) if json && error.use_stderr() => return end(Err(misused(&error)), json),

@@ -6,11 +6,13 @@
 use std::ffi::OsString;
 use std::fmt::Display;
 use std::io::{self, BufWriter, ErrorKind, IsTerminal, Stdout, Write};
-use std::sync::OnceLock;
+use std::sync::{LazyLock, OnceLock};
 
+use parking_lot::RwLock;
 use serde::Serialize;
 use tabwriter::TabWriter;
 
+use pitr_cluster::tasks::Task;
 use pitr_daemon::advice::KnownArguments;
 use pitr_daemon::{json, stderr};
 use pitr_failure::{Advice, Code, Failure};
@@ -22,7 +24,7 @@ use super::{Outcome, result_file};
 /// Why stdout took no more: one for the process, as stdout is.
 static REFUSED: OnceLock<io::Error> = OnceLock::new();
 
-static ARGUMENTS: OnceLock<KnownArguments> = OnceLock::new();
+static ARGUMENTS: LazyLock<RwLock<KnownArguments>> = LazyLock::new(RwLock::default);
 
 static SECRETS: OnceLock<ArgumentSecrets> = OnceLock::new();
 
@@ -48,14 +50,18 @@ pub(super) fn usage_error(error: &clap::Error) {
 }
 
 /// Records the command line, whose values complete suggested commands.
-pub(super) fn set_arguments(mut matches: &clap::ArgMatches) {
+pub(super) fn set_arguments(mut command: &clap::Command, mut matches: &clap::ArgMatches) {
     let mut names = Vec::new();
     while let Some((name, inner)) = matches.subcommand() {
         names.push(name);
         matches = inner;
+        command = command.find_subcommand(name).unwrap_or(command);
     }
     let value = |flag: &str| {
-        let values = matches.try_get_raw(&flag.replace('-', "_")).ok()??;
+        let argument = command
+            .get_arguments()
+            .find(|it| it.get_long() == Some(flag))?;
+        let values = matches.try_get_raw(argument.get_id().as_str()).ok()??;
         Some(
             values
                 .map(|value| value.to_string_lossy())
@@ -64,12 +70,17 @@ pub(super) fn set_arguments(mut matches: &clap::ArgMatches) {
         )
     };
     let storage = matches.try_get_one("storage").ok().flatten();
-    ARGUMENTS.get_or_init(|| KnownArguments::of(&names.join(" "), storage, value));
+    *ARGUMENTS.write() = KnownArguments::of(&names.join(" "), storage, value);
+}
+
+/// Records the tasks of the cluster, which supply what the command line lacks.
+pub(super) fn set_tasks(tasks: &[Task]) {
+    ARGUMENTS.write().add_tasks(tasks);
 }
 
 /// Completes the commands in some advice with the arguments of this one.
 pub(super) fn advice(advice: impl Into<Advice>) -> String {
-    known_arguments().render(&advice.into())
+    ARGUMENTS.read().render(&advice.into())
 }
 
 /// The same for a message that another process has stored.
@@ -77,13 +88,10 @@ pub(super) fn stored(message: &str) -> String {
     advice(Advice::parse(message))
 }
 
-fn known_arguments() -> &'static KnownArguments {
-    ARGUMENTS.get_or_init(KnownArguments::default)
-}
-
 /// Suggests a log for a cluster that was `restored` or `promoted`.
 pub(super) fn advise_protection(state: &str) {
-    let cluster = known_arguments().cluster().unwrap_or("-u 127.0.0.1:2379");
+    let cluster = ARGUMENTS.read().cluster("serve");
+    let cluster = cluster.as_deref().unwrap_or("-u 127.0.0.1:2379");
     say(&format!(
         "\nto protect the {state} cluster, run `tikv-pitr serve {cluster} -s URL --retention 7d` with the URL of an empty storage"
     ));
@@ -121,9 +129,9 @@ pub fn data(text: &str) {
     written(writeln!(io::stdout().lock(), "{text}"));
 }
 
-/// Prints something that is not data to stderr. A reader that has stopped does not hold the verb up for long.
+/// Prints something that is not data to stderr, with its commands completed. A reader that has stopped does not hold the verb up for long.
 pub fn say(text: &str) {
-    stderr::print(text);
+    stderr::print(&advice(text));
 }
 
 /// Prints one JSON document to stdout.
@@ -192,7 +200,7 @@ pub fn new_screen() {
 /// Prints a failure to stderr: four lines for people, or one line of JSON, always the last.
 pub fn failure(failure: &Failure, as_json: bool) {
     let failure = Failure {
-        what: without_secrets(&failure.what),
+        what: without_secrets(&advice(&failure.what)),
         place: without_secrets(&failure.place),
         action: without_secrets(&advice(&failure.action)).into(),
         ..failure.clone()
@@ -200,8 +208,8 @@ pub fn failure(failure: &Failure, as_json: bool) {
     result_file::keep_failure(&failure);
     match as_json {
         // A struct of texts and numbers always has a JSON form.
-        true => say(&serde_json::to_string(&failure.document()).unwrap_or_default()),
-        false => say(&failure.to_string()),
+        true => stderr::print(&serde_json::to_string(&failure.document()).unwrap_or_default()),
+        false => stderr::print(&failure.to_string()),
     }
 }
 

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use clap::error::ErrorKind;
 use clap::{Command, CommandFactory};
+use pitr_daemon::advice::takes_keys;
 
 use super::{Cli, NAME};
 
@@ -150,6 +151,22 @@ fn every_command_in_a_message_or_in_the_manual_parses() {
     }
     assert!(checked > 200, "only {checked} commands were found");
     assert!(problems.is_empty(), "{}", problems.join("\n"));
+}
+
+#[test]
+fn advice_adds_keys_to_exactly_the_commands_that_take_them() {
+    let program = Cli::command();
+    let mut pending = vec![(String::new(), &program)];
+    while let Some((name, command)) = pending.pop() {
+        let has_flag = command
+            .get_arguments()
+            .any(|flag| flag.get_long() == Some("master-key"));
+        if has_flag || !command.has_subcommands() {
+            assert_eq!(takes_keys(name.trim()), has_flag, "{name}");
+        }
+        let inner = command.get_subcommands();
+        pending.extend(inner.map(|inner| (format!("{name} {}", inner.get_name()), inner)));
+    }
 }
 
 #[test]

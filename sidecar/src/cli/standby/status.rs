@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use pitr_failure::Exit;
+use pitr_failure::{Exit, advice, command};
 use pitr_foundation::time;
 use pitr_standby::state::{Role, State};
 use pitr_standby::status::{MAX_LAG, StandbyStatus};
@@ -61,15 +61,16 @@ pub(super) async fn reload(args: ReloadArgs) -> Outcome {
     let cluster = args.pd.connect().await?;
     let was_promoting = matches!(State::require(&cluster).await?.role, Role::Requested(_));
     pitr_standby::request_reload(&cluster).await?;
-    let pd = args.pd.endpoints().join(",");
     let status = StandbyStatus::poll(&cluster).await?;
     let text = || {
         if was_promoting {
             return "the promotion is cancelled, and followers continue".to_owned();
         }
-        format!(
-            "the reload is requested; `tikv-pitr standby status -u {pd}` shows when the follower has completed it"
-        )
+        output::advice(advice![
+            "the reload is requested; ",
+            command!["standby status", Cluster],
+            " shows when the follower has completed it"
+        ])
     };
     args.output.show(&status, text)?;
     Ok(Exit::Ok)
