@@ -9,6 +9,7 @@ import os
 import pathlib
 import re
 import shlex
+import signal
 import socket
 import tempfile
 import unittest
@@ -17,7 +18,7 @@ from harness.parts import Cluster, Dav, Volume
 from harness.ports import free_port
 from harness.standby import Standby
 from harness.txn_client import TxnClient
-from harness.workplace import JUICEFS, ROOT, TARGET, Failure, Workplace, wait_until
+from harness.workplace import JUICEFS, ROOT, TARGET, Failure, Workplace, end, wait_until
 
 DOCS = ROOT / "docs"
 GUIDES = DOCS / "guides"
@@ -31,6 +32,7 @@ RECOVERY = [ROOT / "README.md"] + [
 ]
 OPERATION = [GUIDES / f"{name}.md" for name in ("protect", "monitor", "juicefs", "verify", "second-copy", "snapshots", "retention", "log-tasks")]
 ENCRYPTION = GUIDES / "encryption.md"
+OPERATE = GUIDES / "operate.md"
 STANDBY = GUIDES / "standby.md"
 # It needs grpcurl and ldb, so tests/interop/clients/against_restore_tools.py runs it.
 RESTORE_WORKERS = GUIDES / "restore-workers.md"
@@ -159,17 +161,32 @@ class Guides(ManualTest):
     def test_the_commands_that_operate_a_log_succeed(self) -> None:
         self.run_pages(OPERATION)
 
-    def test_the_commands_that_encrypt_an_archive_succeed(self) -> None:
+    def protect_with_key(self) -> None:
         self.source = Cluster(self.place, "source").start()
         self.values = {"PD:2379": self.source.pd, "s3://BUCKET": str(self.place.folder), "/etc/tikv-pitr": str(self.place.folder)}
         for name in ("master.key", "new.key"):
             self.place.path(name).write_text(os.urandom(32).hex() + "\n")
         self.put(b"key", b"value")
-        protect, *others = own_commands(ENCRYPTION)
-        self.serve(protect, self.source, self.values)
+        self.serve(own_commands(ENCRYPTION)[0], self.source, self.values)
         self.wait_restorable(self.source.pd, self.place.path("prod"), "--master-key", f"local://{self.place.path('master.key')}")
-        for command in others:
+
+    def test_the_commands_that_encrypt_an_archive_succeed(self) -> None:
+        self.protect_with_key()
+        for command in own_commands(ENCRYPTION)[1:]:
             self.run_command(ENCRYPTION, command)
+
+    def test_the_commands_that_rotate_a_key_and_move_and_end_a_log_succeed(self) -> None:
+        self.protect_with_key()
+        self.values["s3://OTHER"] = str(self.place.path("other"))
+        for command in own_commands(OPERATE):
+            if not command.startswith("tikv-pitr serve "):
+                self.shell.run(substitute(command, self.values))
+                continue
+
+            end(self.place.processes[-1], signal.SIGTERM)
+            self.serve(command, self.source, self.values)
+            keys = ["--master-key", substitute(flag(command, "--master-key"), self.values)] if "--master-key" in command else []
+            self.wait_restorable(self.source.pd, pathlib.Path(substitute(flag(command, "-s"), self.values)), *keys)
 
     def test_the_commands_of_a_failover_and_the_way_back_succeed(self) -> None:
         self.source, first, second = (Cluster(self.place, name).start() for name in ("source", "first", "second"))
@@ -269,7 +286,7 @@ class Guides(ManualTest):
 class Pages(unittest.TestCase):
     def test_every_guide_with_commands_is_run(self) -> None:
         with_commands = {page for page in [ROOT / "README.md", *GUIDES.glob("*.md")] if own_commands(page)}
-        self.assertEqual(with_commands, {*RECOVERY, *OPERATION, ENCRYPTION, STANDBY, RESTORE_WORKERS, DROPPED_TABLE, WRONG_UPDATE})
+        self.assertEqual(with_commands, {*RECOVERY, *OPERATION, ENCRYPTION, OPERATE, STANDBY, RESTORE_WORKERS, DROPPED_TABLE, WRONG_UPDATE})
 
     def test_the_clusters_are_protected_with_the_command_of_the_readme(self) -> None:
         self.assertIn(PROTECT, own_commands(ROOT / "README.md"))
