@@ -172,6 +172,7 @@ fn unpack<T: DeserializeOwned>((page, length): &(Vec<u8>, u64)) -> Result<Vec<T>
 fn failed(error: impl std::error::Error) -> StorageError {
     StorageError {
         kind: StorageErrorKind::Transient,
+        cause: pitr_storage::Cause::Other,
         action: "buffer the listing of",
         path: META_DIR.to_owned(),
         uri: "memory".to_owned(),

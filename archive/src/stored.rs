@@ -143,6 +143,7 @@ impl StoredObject {
 fn worker_lost(storage: &dyn Storage, path: &str, error: &std::io::Error) -> FetchError {
     FetchError::Storage(pitr_storage::StorageError {
         kind: pitr_storage::StorageErrorKind::Transient,
+        cause: pitr_storage::Cause::Other,
         action: "check",
         path: path.to_owned(),
         uri: storage.uri(),

@@ -7,8 +7,6 @@ use std::io;
 use bytes::Bytes;
 use pitr_format::Class;
 
-use crate::refusal::{self, ARCHIVED, RETAINED};
-
 /// Why a storage call failed, as far as a caller has to tell.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
@@ -17,9 +15,7 @@ pub enum StorageErrorKind {
     #[error("not found")]
     NotFound,
     /// The backend refuses this user: mode bits, read-only file system, credentials.
-    #[error(
-        "permission denied (check the credentials, or the owner, mode and mount of the storage)"
-    )]
+    #[error("permission denied")]
     PermissionDenied,
     /// `put_new` found an object of that name.
     #[error("an object of that name exists already")]
@@ -34,20 +30,45 @@ pub enum StorageErrorKind {
     #[error("the object is shorter than the wanted range")]
     OutOfRange,
     /// The device or a quota is full.
-    #[error("no space left (free some or raise the quota; the write is repeated)")]
+    #[error("no space left")]
     NoSpace,
     /// Anything that may go away by itself: I/O errors, timeouts, throttling.
-    #[error("the storage failed (the call may be repeated)")]
+    #[error("the storage failed")]
     Transient,
+}
+
+/// What is known about an error beyond its kind.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Cause {
+    /// Nothing.
+    #[default]
+    Other,
+    /// The server answered with this status, and no other cause applies.
+    Http(u16),
+    /// See [`StorageError::is_archived`].
+    Archived,
+    /// See [`StorageError::is_retained`].
+    Retained,
+    /// See [`StorageError::is_unconditional`].
+    Unconditional,
+    /// See [`StorageError::is_oversized`].
+    Oversized,
+    /// See [`StorageError::no_key`].
+    NoKey,
+    /// See [`StorageError::of_key`].
+    Key,
 }
 
 /// A failed storage call. The message begins with the reason, because names of objects are long. `Clone`, so that one failure can
 /// be told to several waiters.
 #[derive(Clone, Debug, thiserror::Error)]
-#[error("{}{detail}: cannot {action} {} in {uri}", reason(*kind, action, detail), shown(path))]
+#[error("{}{detail}: cannot {action} {} in {uri}", reason(*kind, *cause), shown(path))]
 pub struct StorageError {
     /// What a caller may want to tell apart.
     pub kind: StorageErrorKind,
+    /// For the few callers that need more.
+    pub cause: Cause,
     /// The verb: "write", "read", "list", "delete", "open".
     pub action: &'static str,
     /// The object's name, or the prefix of a listing; empty when the storage as a whole is meant.
@@ -58,22 +79,11 @@ pub struct StorageError {
     pub detail: String,
 }
 
-/// The action of errors that are about a key.
-const DECRYPT: &str = "decrypt";
-const NO_KEY: &str = "the archive is encrypted, and no key was specified";
-
-/// The detail of [`StorageError::is_unconditional`].
-pub(crate) const UNCONDITIONAL: &str =
-    "the storage rejects conditional writes, as Alibaba OSS does in a bucket with versioning";
-/// How the detail of [`StorageError::is_oversized`] begins.
-const OVERSIZED: &str = "the object is too large";
-
 /// Omits the kind where it would mislead. A key, for example, is not a property of the storage.
-fn reason(kind: StorageErrorKind, action: &str, detail: &str) -> String {
-    if action == DECRYPT || detail == UNCONDITIONAL || detail.starts_with(OVERSIZED) {
-        String::new()
-    } else {
-        format!("{kind}: ")
+fn reason(kind: StorageErrorKind, cause: Cause) -> String {
+    match cause {
+        Cause::Other | Cause::Http(_) => format!("{kind}: "),
+        _ => String::new(),
     }
 }
 
@@ -105,11 +115,12 @@ impl StorageError {
     pub fn oversized(path: &str, uri: String, size: u64, limit: u64) -> Self {
         StorageError {
             kind: StorageErrorKind::OutOfRange,
+            cause: Cause::Oversized,
             action: "read",
             path: path.to_owned(),
             uri,
             detail: format!(
-                "{OVERSIZED}: it has {size} bytes, and the limit for its kind is {limit}; move it out of the archive, which then treats it as lost"
+                "the object is too large: it has {size} bytes, and the limit for its kind is {limit}; move it out of the archive, which then treats it as lost"
             ),
         }
     }
@@ -119,6 +130,7 @@ impl StorageError {
     pub fn no_replace(path: &str, uri: String) -> Self {
         StorageError {
             kind: StorageErrorKind::InvalidConfig,
+            cause: Cause::Other,
             action: "replace",
             path: path.to_owned(),
             uri,
@@ -128,7 +140,11 @@ impl StorageError {
 
     /// An encrypted object was met, and the storage has no [keys](crate::Storage::keys).
     pub fn no_key(path: &str, uri: String) -> Self {
-        StorageError::of_key(Class::Permanent, path, uri, NO_KEY.to_owned())
+        let detail = "the archive is encrypted, and no key was specified".to_owned();
+        StorageError {
+            cause: Cause::NoKey,
+            ..StorageError::of_key(Class::Permanent, path, uri, detail)
+        }
     }
 
     /// A key is wrong or cannot be obtained. `class` says whether that may pass.
@@ -140,7 +156,8 @@ impl StorageError {
         };
         StorageError {
             kind,
-            action: DECRYPT,
+            cause: Cause::Key,
+            action: "decrypt",
             path: path.to_owned(),
             uri,
             detail,
@@ -149,12 +166,12 @@ impl StorageError {
 
     /// Whether [`StorageError::no_key`] or [`StorageError::of_key`] made it.
     pub fn is_of_key(&self) -> bool {
-        self.action == DECRYPT
+        matches!(self.cause, Cause::Key | Cause::NoKey)
     }
 
     /// Whether [`StorageError::no_key`] made it.
     pub fn is_no_key(&self) -> bool {
-        self.is_of_key() && self.detail == NO_KEY
+        self.cause == Cause::NoKey
     }
 
     /// What the caller can do about it.
@@ -177,22 +194,22 @@ impl StorageError {
 
     /// Whether the object is there and in an archive tier, from which it has to be brought back before it can be read.
     pub fn is_archived(&self) -> bool {
-        self.detail.starts_with(ARCHIVED)
+        self.cause == Cause::Archived
     }
 
     /// Whether `put_new` wrote nothing because the server supports no condition.
     pub fn is_unconditional(&self) -> bool {
-        self.detail == UNCONDITIONAL
+        self.cause == Cause::Unconditional
     }
 
     /// Whether the object exceeds its [size limit](crate::size_limit), and was not read.
     pub fn is_oversized(&self) -> bool {
-        self.detail.starts_with(OVERSIZED)
+        self.cause == Cause::Oversized
     }
 
     /// Whether the object cannot be replaced or deleted because of a retention policy or a hold.
     pub fn is_retained(&self) -> bool {
-        self.detail.starts_with(RETAINED)
+        self.cause == Cause::Retained
     }
 }
 
@@ -217,6 +234,7 @@ impl<'a> Context<'a> {
     pub(crate) fn fail(self, kind: StorageErrorKind, detail: impl ToString) -> StorageError {
         StorageError {
             kind,
+            cause: Cause::Other,
             action: self.action,
             path: self.path.to_owned(),
             uri: self.uri.to_owned(),
@@ -230,31 +248,28 @@ impl<'a> Context<'a> {
 
     pub(crate) fn object_store(self, error: &object_store::Error) -> StorageError {
         use object_store::Error as E;
-        let text = with_causes(error);
-        let text = without_request(&text).to_owned();
-        if let Some(known) = refusal::find(&text) {
-            return match known.explanation {
-                "" => self.fail(known.kind, text),
-                explanation => self.fail(known.kind, format!("{explanation}: {text}")),
-            };
-        }
         let kind = match error {
-            E::NotFound { .. } => StorageErrorKind::NotFound,
+            E::NotFound { .. } => Some(StorageErrorKind::NotFound),
             // A 409 or 412 of any cause. Only a write can find that something exists already.
             E::AlreadyExists { .. } | E::Precondition { .. } if !self.is_write() => {
-                StorageErrorKind::Transient
+                Some(StorageErrorKind::Transient)
             }
-            E::AlreadyExists { .. } | E::Precondition { .. } => StorageErrorKind::AlreadyExists,
-            E::InvalidPath { .. } => StorageErrorKind::InvalidPath,
+            E::AlreadyExists { .. } | E::Precondition { .. } => {
+                Some(StorageErrorKind::AlreadyExists)
+            }
+            E::InvalidPath { .. } => Some(StorageErrorKind::InvalidPath),
             E::PermissionDenied { .. } | E::Unauthenticated { .. } => {
-                StorageErrorKind::PermissionDenied
+                Some(StorageErrorKind::PermissionDenied)
             }
-            other => match find_cause::<io::Error>(other) {
-                Some(cause) => self.kind_of_io(cause.kind()),
-                None => kind_of_answer(&text),
-            },
+            other => find_cause::<io::Error>(other).map(|cause| self.kind_of_io(cause.kind())),
         };
-        self.fail(kind, text)
+        #[cfg(feature = "cloud")]
+        return self.cloud(error, kind);
+        #[cfg(not(feature = "cloud"))]
+        self.fail(
+            kind.unwrap_or(StorageErrorKind::Transient),
+            with_causes(error),
+        )
     }
 
     fn is_write(self) -> bool {
@@ -286,33 +301,6 @@ impl<'a> Context<'a> {
     }
 }
 
-/// What a server's answer means where `object_store` has no kind of its own for it, as for listings:
-/// only the text has the status. What is not known here may go away by itself.
-fn kind_of_answer(text: &str) -> StorageErrorKind {
-    const STATUS: &str = "status code: ";
-    if text.contains("incorrectly configured region") {
-        return StorageErrorKind::InvalidConfig;
-    }
-    let status = text.split_once(STATUS).and_then(|(_, rest)| rest.get(..3));
-    // What became of one deletion in Azure's answer to a batch; the object's name stands before it.
-    let in_batch = || {
-        text.rsplit_once("(code: ")
-            .and_then(|(_, rest)| rest.get(..3))
-    };
-    let status = status.or_else(in_batch);
-    match status {
-        Some("401" | "403") => StorageErrorKind::PermissionDenied,
-        // S3 answers so to keys that have expired.
-        Some("400") if text.contains("ExpiredToken") || text.contains("InvalidToken") => {
-            StorageErrorKind::PermissionDenied
-        }
-        Some("404") => StorageErrorKind::NotFound,
-        Some("507") => StorageErrorKind::NoSpace,
-        Some("501") => StorageErrorKind::InvalidConfig,
-        _ => StorageErrorKind::Transient,
-    }
-}
-
 /// The error and its causes, outermost first.
 pub(crate) fn causes<'a>(
     error: &'a (dyn StdError + 'static),
@@ -327,14 +315,7 @@ pub(crate) fn find_cause<'a, E: StdError + 'static>(
     causes(error).find_map(|cause| cause.downcast_ref())
 }
 
-/// The words of `object_store` without the request, whose URL repeats the name of the object.
-fn without_request(text: &str) -> &str {
-    let request = text.find("Error performing ");
-    let answer = request.and_then(|at| text[at..].split_once(" - "));
-    answer.map_or(text, |(_, answer)| answer)
-}
-
-fn with_causes(error: &(dyn StdError + 'static)) -> String {
+pub(crate) fn with_causes(error: &(dyn StdError + 'static)) -> String {
     let mut text = error.to_string();
     for cause in causes(error).skip(1) {
         let words = cause.to_string();
@@ -358,21 +339,13 @@ mod tests {
     };
 
     #[test]
-    fn the_message_names_object_place_cause_and_remedy() {
+    fn the_message_names_the_cause_the_object_and_the_place() {
         let error = WRITE.io(&io::Error::from_raw_os_error(13));
         assert_eq!(
             error.to_string(),
-            "permission denied (check the credentials, or the owner, mode and mount of the storage): \
-             Permission denied (os error 13): cannot write v1/a.log in local:///archive"
+            "permission denied: Permission denied (os error 13): cannot write v1/a.log in local:///archive"
         );
         assert_eq!(error.class(), Class::Permanent);
-    }
-
-    #[test]
-    fn the_reason_stands_before_the_request_and_the_name() {
-        let text = "Generic S3 error: Error performing PUT http://h:1/b/v1/a.log in 2.1s - HTTP error: no answer within 2s";
-        assert_eq!(without_request(text), "HTTP error: no answer within 2s");
-        assert_eq!(without_request("a - b"), "a - b");
     }
 
     #[test]
@@ -394,38 +367,6 @@ mod tests {
         for code in [28, 122, 5, 110] {
             let error = WRITE.io(&io::Error::from_raw_os_error(code));
             assert_eq!(error.class(), Class::Retry, "errno {code}");
-        }
-    }
-
-    #[test]
-    fn the_status_of_an_answer_tells_what_can_be_done() {
-        use StorageErrorKind as K;
-        for (text, kind) in [
-            ("non-2xx status code: 403 Forbidden: x", K::PermissionDenied),
-            (
-                "status code: 400 Bad Request: <Code>ExpiredToken",
-                K::PermissionDenied,
-            ),
-            (
-                "status code: 400 Bad Request: <Code>RequestTimeout",
-                K::Transient,
-            ),
-            ("status code: 404 Not Found", K::NotFound),
-            ("status code: 501 Not Implemented", K::InvalidConfig),
-            ("status code: 503 Slow Down", K::Transient),
-            ("status code: 4", K::Transient),
-            (
-                "failed for key a (code: 503): Forbidden (code: 403)",
-                K::PermissionDenied,
-            ),
-            ("failed for key a: Busy (code: 503)", K::Transient),
-            ("connection reset", K::Transient),
-            (
-                "redirect, an incorrectly configured region",
-                K::InvalidConfig,
-            ),
-        ] {
-            assert_eq!(kind_of_answer(text), kind, "{text}");
         }
     }
 

@@ -33,7 +33,6 @@ mod payload;
 pub mod private_files;
 #[doc(hidden)]
 pub mod redact;
-mod refusal;
 mod shared_folder;
 #[doc(hidden)]
 pub mod single_writer;
@@ -46,7 +45,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 
-pub use error::{StorageError, StorageErrorKind, empty_if_oversized, if_exists};
+pub use error::{Cause, StorageError, StorageErrorKind, empty_if_oversized, if_exists};
 pub use keys::{ArchiveKeys, SharedKeys, WriteKeys};
 pub use location::{Location, backend_of_url, open_backend, open_existing_url, open_url};
 pub use payload::{MAX_BUFFERED, MAX_PIECE, Payload, PayloadPart, Pieces, Segment};

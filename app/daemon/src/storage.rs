@@ -2,16 +2,16 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use pitr_archive::{Archive, Env};
 use pitr_capture::OpenStorage;
 use pitr_encryption::Keys;
 use pitr_failure::Failure;
+use pitr_format::object_name::BACKUP_META;
 use pitr_format::sha256::Sha256;
 use pitr_foundation::StorageUrl;
-use pitr_foundation::storage::keys_of_task;
+use pitr_foundation::storage::{keys_of_task, open_archive_of};
 use pitr_foundation::storage_url::{environment, environment_with};
 use pitr_proto::backup::StreamBackupTaskInfo;
 use pitr_proto::backup::storage_backend::Backend;
@@ -24,8 +24,6 @@ use crate::config::{Config, StorageConfig};
 
 /// Begins the variables with the credentials of the second copy, as in `TIKV_PITR_COPY_AWS_ACCESS_KEY_ID`.
 const COPY_PREFIX: &str = "TIKV_PITR_COPY_";
-/// How long a storage client is reused. A new one reads the credentials again, and uses the same connections.
-const CLIENT_LIFETIME: Duration = Duration::from_secs(60);
 /// The clients that are cached at most. Each task has its own.
 const MAX_CLIENTS: usize = 32;
 
@@ -66,22 +64,17 @@ pub fn open_task(info: &StreamBackupTaskInfo) -> Result<SharedStorage, StorageEr
         clouds: environment(),
         ..Keys::default()
     };
-    let archive = pitr_foundation::storage::open_task(info, &keys.clouds)?;
+    let archive = open_archive_of(info, &keys.clouds)?;
     Ok(with_keys(archive, info, &keys))
 }
 
-/// [`open_task`] with the settings of `serve`. The environment is read each time: files that it names may be there by
-/// now. The storages share their connections.
+/// [`open_task`] with the settings of `serve`. Callers share the client of a bucket, which keeps its working credentials while their
+/// files are being replaced.
 pub fn opener(config: &Config) -> OpenStorage {
-    let config = config.clone();
-    let connections = ConnectionPool::default();
-    Arc::new(move |info| {
-        let archive = open_for_serve(info, &config.storage, &connections)?;
-        Ok(with_keys(archive, info, &keys_of(&config)))
-    })
+    caching_opener(config, ConnectionPool::default())
 }
 
-/// Like [`opener`], for frequent callers: they share the client of a remote storage, and thus its temporary credentials.
+/// [`opener`] with given connections.
 pub(crate) fn caching_opener(config: &Config, connections: ConnectionPool) -> OpenStorage {
     let config = config.clone();
     let cache = ClientCache(Mutex::default());
@@ -90,25 +83,23 @@ pub(crate) fn caching_opener(config: &Config, connections: ConnectionPool) -> Op
         let backend = info.storage.as_ref().and_then(|it| it.backend.as_ref());
         let archive = match backend {
             Some(Backend::Local(_)) => open()?,
-            _ => cache.get_or_open(info, Instant::now(), open)?,
+            _ => cache.get_or_open(info, open)?,
         };
         Ok(with_keys(archive, info, &keys_of(&config)))
     })
 }
 
-/// The clients, for which task each was opened, and when. The oldest is first.
-struct ClientCache<T>(Mutex<Vec<(T, StreamBackupTaskInfo, Instant)>>);
+/// The clients, and for which task each was opened. The oldest is first.
+struct ClientCache<T>(Mutex<Vec<(T, StreamBackupTaskInfo)>>);
 
 impl<T: Clone> ClientCache<T> {
     fn get_or_open(
         &self,
         info: &StreamBackupTaskInfo,
-        now: Instant,
         open: impl FnOnce() -> Result<T, StorageError>,
     ) -> Result<T, StorageError> {
         let mut cached = self.0.lock();
-        cached.retain(|(_, _, opened_at)| now.duration_since(*opened_at) < CLIENT_LIFETIME);
-        if let Some((client, ..)) = cached.iter().find(|(_, task, _)| task == info) {
+        if let Some((client, _)) = cached.iter().find(|(_, task)| task == info) {
             return Ok(client.clone());
         }
 
@@ -116,7 +107,7 @@ impl<T: Clone> ClientCache<T> {
         if cached.len() == MAX_CLIENTS {
             cached.remove(0);
         }
-        cached.push((client.clone(), info.clone(), now));
+        cached.push((client.clone(), info.clone()));
         Ok(client)
     }
 }
@@ -152,10 +143,10 @@ fn open_for_serve(
     let mut clouds = pooled_environment(config, connections);
     // A task without a region was written for that of the environment, or for the usual one.
     clouds.profile_region = None;
-    pitr_foundation::storage::open_task(info, &clouds)
+    open_archive_of(info, &clouds)
 }
 
-/// Returns whether the archive of a task is in a versioned bucket of an S3-compatible server. Amazon does not limit versions.
+/// Returns whether the archive of a task is in a versioned bucket of an S3-compatible server. Amazon has no fixed limit, so a lifecycle rule suffices there.
 ///
 /// Versioning may have been enabled after the start of the log, so `recent` has to be an object that was written a short time ago.
 pub(crate) async fn may_limit_versions(
@@ -164,14 +155,43 @@ pub(crate) async fn may_limit_versions(
     recent: &str,
 ) -> Result<bool, StorageError> {
     let mut clouds = environment_of(config);
-    let backend = clouds.complete(info.storage.clone().unwrap_or_default());
+    let backend = info.storage.clone().unwrap_or_default();
     let is_compatible = matches!(&backend.backend, Some(Backend::S3(s3)) if !s3.endpoint.is_empty() && !s3.endpoint.contains(".amazonaws.com"));
-    match Location::from_backend(&backend)? {
-        Location::Cloud(place) if is_compatible => {
-            clouds.profile_region = None;
-            place.is_versioned(&clouds, recent).await
-        }
+    if !is_compatible {
+        return Ok(false);
+    }
+    clouds.profile_region = None;
+    match Location::from_backend(&clouds.with_working_keys(backend).await)? {
+        Location::Cloud(place) => place.is_versioned(&clouds, recent).await,
         _ => Ok(false),
+    }
+}
+
+/// [`lists_from_name`] for the archive of a task.
+pub(crate) async fn task_lists_from_name(
+    info: &StreamBackupTaskInfo,
+    config: &StorageConfig,
+) -> bool {
+    let storage = info.storage.clone().unwrap_or_default();
+    if !matches!(storage.backend, Some(Backend::AzureBlobStorage(_))) {
+        return false;
+    }
+    let clouds = environment_of(config);
+    let place = Location::from_backend(&clouds.with_working_keys(storage).await);
+    lists_from_name(place.as_ref().ok(), &clouds).await
+}
+
+/// Returns whether an archive is on a server of Azure that proves able to begin a listing at a name.
+pub(crate) async fn lists_from_name(archive: Option<&Location>, clouds: &CloudAccess) -> bool {
+    match archive {
+        Some(Location::Cloud(place)) if place.uri().starts_with("azure:") => {
+            let probed = place.lists_from_name(clouds, BACKUP_META).await;
+            probed.unwrap_or_else(|error| {
+                tracing::warn!(%error, "cannot check whether listings can begin at a name; assuming that they cannot");
+                false
+            })
+        }
+        _ => false,
     }
 }
 
@@ -230,7 +250,7 @@ pub fn copy_environment() -> CloudAccess {
                 .into_owned(),
         )
     };
-    CloudAccess::from_variables(&variable)
+    pitr_foundation::logins::cloud_access(&variable)
 }
 
 /// Opens the timeline of an archive, with the cache of this machine for its proofs.
@@ -246,27 +266,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_task_reuses_its_client_until_it_expires_or_the_cache_is_full() {
-        let (cache, start) = (ClientCache(Mutex::default()), Instant::now());
-        let get = |start_ts: u64, seconds: u64, new: u32| {
+    fn each_task_reuses_its_client_until_the_cache_is_full() {
+        let cache = ClientCache(Mutex::default());
+        let get = |start_ts: u64, new: u32| {
             let info = StreamBackupTaskInfo {
                 start_ts,
                 ..Default::default()
             };
-            let now = start + Duration::from_secs(seconds);
-            cache.get_or_open(&info, now, || Ok(new)).unwrap()
+            cache.get_or_open(&info, || Ok(new)).unwrap()
         };
 
-        assert_eq!(get(7, 0, 1), 1);
-        assert_eq!(get(7, 59, 2), 1);
-        assert_eq!(get(7, 60, 3), 3);
-        assert_eq!(get(8, 61, 4), 4);
-        assert_eq!([get(7, 62, 5), get(8, 62, 6)], [3, 4]);
-
+        assert_eq!([get(7, 1), get(8, 2), get(7, 3), get(8, 4)], [1, 2, 1, 2]);
         for task in 1..MAX_CLIENTS as u64 {
-            get(100 + task, 63, 0);
+            get(100 + task, 0);
         }
         assert_eq!(cache.0.lock().len(), MAX_CLIENTS);
-        assert_eq!([get(8, 64, 7), get(7, 64, 8)], [4, 8]);
+        assert_eq!([get(8, 5), get(7, 6)], [2, 6]);
     }
 }

@@ -21,6 +21,7 @@ pub fn code_of_storage(error: &StorageError) -> Code {
     }
     match error.kind {
         _ if error.is_unconditional() => Code::NoExclusiveWrites,
+        _ if error.cause == pitr_storage::Cause::Http(413) => Code::StorageUnsuitable,
         _ if error.is_no_key() => Code::UnsupportedArchive,
         StorageErrorKind::InvalidConfig if error.is_of_key() => Code::BadKeyFile,
         StorageErrorKind::NotFound => Code::ObjectNotFound,
@@ -111,6 +112,7 @@ mod tests {
         let exit = |kind| {
             code_of_storage(&StorageError {
                 kind,
+                cause: pitr_storage::Cause::Other,
                 action: "read",
                 path: String::new(),
                 uri: String::new(),

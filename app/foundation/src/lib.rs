@@ -5,6 +5,7 @@ pub mod cluster;
 pub mod json;
 pub mod juicefs;
 pub mod listing;
+pub mod logins;
 pub mod plural;
 pub mod ranges;
 pub mod size;

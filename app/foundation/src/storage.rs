@@ -19,6 +19,15 @@ pub fn open_task(
     clouds.open_archive(&Location::from_backend(&backend)?)
 }
 
+/// Like [`open_task`], but uses the credentials of this process while those of the task are refused. So it does not show whether the
+/// TiKVs can write.
+pub fn open_archive_of(
+    info: &StreamBackupTaskInfo,
+    clouds: &CloudAccess,
+) -> Result<SharedStorage, StorageError> {
+    clouds.open_storage_of_task(&info.storage.clone().unwrap_or_default())
+}
+
 /// Whether what is read from this storage belongs into [`private_files`], because it may have been decrypted.
 pub fn is_confidential(storage: &SharedStorage) -> bool {
     storage.keys().is_some()
@@ -29,6 +38,17 @@ pub fn keys_of_task(info: &StreamBackupTaskInfo, own: &Keys) -> Result<Keys, Fai
     let named = Keys::of_task(info, &own.clouds)
         .map_err(|error| Failure::from_error(Code::EncryptionUnsupported, &error))?;
     Ok(named.or(own))
+}
+
+/// Refuses `--send-credentials-to-tikv` if this process has nothing that the TiKVs could use for the storage.
+pub fn require_keys_to_send(clouds: &CloudAccess, storage: &StorageBackend) -> Result<(), Failure> {
+    let Some(why) = clouds.why_no_keys(storage) else {
+        return Ok(());
+    };
+    let what = format!("--send-credentials-to-tikv has no keys to send: {why}");
+    Err(Failure::new(Code::BadStorageUrl, what)
+        .effect("nothing was changed")
+        .action("give this process keys for the storage, or omit that option and give each TiKV its own access"))
 }
 
 /// Refuses a storage for a new log that would put each object into an archive tier. A task that runs goes on.

@@ -105,7 +105,7 @@ pub fn environment_with(url: Option<&StorageUrl>) -> CloudAccess {
 /// that is not UTF-8 is an error where it is needed: without it, another identity would be used.
 pub fn environment() -> CloudAccess {
     let variable = |name: &str| Some(std::env::var_os(name)?.to_string_lossy().into_owned());
-    CloudAccess::from_variables(&variable)
+    crate::logins::cloud_access(&variable)
 }
 
 impl From<String> for StorageUrl {

@@ -47,7 +47,7 @@ pub async fn inform_logs(
     };
     let mut noted = Vec::new();
     for task in tasks.iter().filter(|task| task.logs_any_of(&encoded)) {
-        let archive = storage::open_task(&task.info, clouds)?;
+        let archive = storage::open_archive_of(&task.info, clouds)?;
         store(&archive, &note).await.map_err(|failure| {
             let what = format!(
                 "cannot record the restore in the archive of the log {:?}: {}",

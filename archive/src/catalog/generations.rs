@@ -261,6 +261,7 @@ fn has_window(series: Series, listed: &[String], last: u64) -> bool {
 pub(crate) fn contended(storage: &dyn Storage, action: &'static str) -> StorageError {
     StorageError {
         kind: StorageErrorKind::Transient,
+        cause: pitr_storage::Cause::Other,
         action,
         path: CATALOG_DIR.to_owned(),
         uri: storage.uri(),

@@ -57,6 +57,7 @@ impl StandingClaim {
         }
         Err(ArchiveError::Storage(StorageError {
             kind: StorageErrorKind::Transient,
+            cause: pitr_storage::Cause::Other,
             action: "read",
             path: claim::CLAIM_DIR.to_owned(),
             uri: storage.uri(),

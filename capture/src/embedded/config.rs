@@ -119,6 +119,7 @@ fn with_keys(
 fn unusable_keys(archive: &SharedStorage, detail: String) -> StorageError {
     StorageError {
         kind: pitr_storage::StorageErrorKind::InvalidConfig,
+        cause: pitr_storage::Cause::Other,
         action: "open",
         path: String::new(),
         uri: archive.uri(),

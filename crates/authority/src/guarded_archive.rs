@@ -100,6 +100,7 @@ impl GuardedArchive {
         }
         let refused = |error: AuthorityError| StorageError {
             kind: StorageErrorKind::Transient,
+            cause: pitr_storage::Cause::Other,
             action: "write",
             path: path.to_owned(),
             uri: self.uri(),

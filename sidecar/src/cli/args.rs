@@ -13,7 +13,7 @@ use pitr_foundation::StorageUrl;
 use pitr_foundation::cluster::Cluster;
 use pitr_foundation::juicefs::{self, MetadataUrls};
 use pitr_foundation::ranges::{self, RawRange};
-use pitr_foundation::storage::open_task;
+use pitr_foundation::storage::open_archive_of;
 use pitr_foundation::storage_url::environment;
 use pitr_foundation::time::{self, Point, TimeError};
 use pitr_storage::SharedStorage;
@@ -321,7 +321,7 @@ pub async fn point_in_cluster(pd: &PdArgs, text: Option<&str>) -> Result<Option<
     let why = "it could not be looked up as a name: the cluster has no log task";
     let mut found: Result<Point, Failure> = Err(no_time.clone().effect(why));
     for task in &tasks {
-        let open = || Ok(open_task(&task.info, &environment())?);
+        let open = || Ok(open_archive_of(&task.info, &environment())?);
         found = match (found, or_name(Err(no_time.clone()), text, open).await) {
             (Ok(first), Ok(other)) if first != other => {
                 let what =

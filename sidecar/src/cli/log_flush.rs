@@ -3,7 +3,7 @@
 use pitr_failure::{Code, Exit, Failure};
 use pitr_format::Ts;
 use pitr_foundation::cluster::Cluster;
-use pitr_foundation::storage::open_task;
+use pitr_foundation::storage::open_archive_of;
 use pitr_foundation::storage_url::environment;
 use pitr_foundation::{StorageUrl, time};
 use pitr_operations::log::{find_task, flush};
@@ -101,6 +101,6 @@ async fn storages(args: &Args, cluster: &Cluster, now: Ts) -> Result<Vec<SharedS
     }
     tasks
         .iter()
-        .map(|task| Ok(open_task(&task.info, &environment())?))
+        .map(|task| Ok(open_archive_of(&task.info, &environment())?))
         .collect()
 }

@@ -74,7 +74,9 @@ pub async fn run(args: Args) -> Outcome {
     let clouds = environment_with(args.storage.as_ref());
     let request = Request {
         keys: keys_of_task(&task.info, &args.keys.read()?)?,
-        storage: clouds.complete(task.info.storage.unwrap_or_default()),
+        storage: clouds
+            .with_working_keys(task.info.storage.unwrap_or_default())
+            .await,
         clouds,
         ranges: task.ranges,
         at: None,

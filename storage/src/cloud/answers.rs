@@ -1,14 +1,10 @@
 //! What the refusals of clouds mean where their status alone would mislead: keys that have ended, and buckets in
 //! another region. [`super::http_client`] lets every refusal pass here before `object_store` sees it.
 
-use std::error::Error;
-
 use http::{HeaderMap, StatusCode};
-use object_store::client::{HttpError, HttpResponse};
 
 use super::regions;
-use crate::error::causes;
-use crate::redact::{Secret, scrub};
+use super::response::element;
 
 /// Who gave the keys that requests are signed with; it decides who can give better ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,8 +26,8 @@ impl KeysOf {
                  start` again with the new URL"
             }
             Self::Process => {
-                "the temporary credentials in the environment of this process have expired: restart it with new ones, or \
-                 give it a role, whose credentials are renewed automatically"
+                "the temporary credentials of this process have expired: replace them, or give it a role, whose credentials \
+                 are renewed automatically"
             }
             Self::Service => {
                 "the credentials have expired, although they were renewed in time according to this machine's clock: \
@@ -79,62 +75,9 @@ pub(super) fn meaning_of_s3(
         .and_then(|told| told.to_str().ok());
     let real = told.or_else(|| element(body, "Region"));
     let real = real.filter(|real| !real.is_empty() && *real != region)?;
-    // The first words are those by which `StorageError` knows a setting that has to change.
-    let what = format!(
-        "incorrectly configured region: the bucket is in {real}, and {region} was asked; give region={real} in the URL"
-    );
+    let what =
+        format!("the bucket is in {real}, and {region} was asked; give region={real} in the URL");
     Some((StatusCode::BAD_REQUEST, what))
-}
-
-/// The text of an element of a small XML document.
-pub(super) fn element<'a>(xml: &'a str, name: &str) -> Option<&'a str> {
-    let (_, rest) = xml.split_once(&format!("<{name}>"))?;
-    let (text, _) = rest.split_once(&format!("</{name}>"))?;
-    Some(text.trim())
-}
-
-/// A service that lends credentials refuses them to us, or cannot be asked as it wants to be.
-pub(super) fn refused(who: &str, why: String) -> object_store::Error {
-    object_store::Error::Unauthenticated {
-        path: who.to_owned(),
-        source: why.into(),
-    }
-}
-
-/// It did not answer, or not to the point: it may do so later.
-pub(super) fn unanswered(who: &str, why: &(dyn Error + 'static)) -> object_store::Error {
-    object_store::Error::Generic {
-        store: "credentials",
-        source: format!("no credentials from {who}: {}", words_of(why)).into(),
-    }
-}
-
-/// An error with all of its causes.
-pub(super) fn words_of(error: &(dyn Error + 'static)) -> String {
-    let words: Vec<_> = causes(error).map(ToString::to_string).collect();
-    words.join(": ")
-}
-
-/// The body of a good answer of a service that lends credentials.
-pub(super) async fn text_of(
-    answer: HttpResponse,
-    who: &str,
-    secrets: &[Secret],
-) -> object_store::Result<String> {
-    let status = answer.status();
-    let body = answer.into_body().bytes().await;
-    let body = body.map_err(|error: HttpError| unanswered(who, &error))?;
-    let body = String::from_utf8_lossy(&body);
-    if status.is_success() {
-        return Ok(body.into_owned());
-    }
-    let told = format!("status code: {status}: {}", scrub(&body, secrets));
-    let again = status.is_server_error()
-        || [StatusCode::TOO_MANY_REQUESTS, StatusCode::REQUEST_TIMEOUT].contains(&status);
-    Err(match again {
-        true => unanswered(who, &std::io::Error::other(told)),
-        false => refused(who, told),
-    })
 }
 
 #[cfg(test)]

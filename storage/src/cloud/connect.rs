@@ -7,12 +7,10 @@
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use object_store::aws::{
-    AmazonS3, AmazonS3Builder, AmazonS3ConfigKey, AwsCredential, AwsCredentialProvider, Checksum,
-};
+use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey, Checksum};
 use object_store::azure::{AzureConfigKey, MicrosoftAzureBuilder};
-use object_store::client::{HttpClient, HttpConnector, ReqwestConnector};
-use object_store::gcp::{GcpCredentialProvider, GoogleCloudStorage, GoogleCloudStorageBuilder};
+use object_store::client::{HttpClient, HttpConnector};
+use object_store::gcp::{GoogleCloudStorage, GoogleCloudStorageBuilder};
 use object_store::list::PaginatedListStore;
 use object_store::path::Path;
 use object_store::prefix::PrefixStore;
@@ -20,20 +18,16 @@ use object_store::{BackoffConfig, ClientOptions, ObjectStore, RetryConfig};
 use pitr_proto::backup::storage_backend::Backend;
 use pitr_proto::backup::{AzureBlobStorage, Gcs, S3};
 
-use super::access::{AwsIdentity, AzureIdentity, CloudAccess, GoogleIdentity, Token};
-use super::agent::Agent;
 use super::answers::KeysOf;
-use super::google::{FromFile, Kind, User};
 use super::guessed_region::GuessedRegion;
 use super::http_client::{self, Connector, Protocol, SasEnd};
-use super::lender::Lent;
-use super::listing::{Listing, ReadsListings};
+use super::identity::aws::Source;
+use super::listing::Listing;
 use super::network::Network;
 use super::object_history::{AzureContainer, Connected, GoogleBucket, S3Bucket};
-use super::sendable::{aws_keys, check_url, header_text};
-use super::sts::{Proof, Role, Sts};
+use super::sendable::{check_url, header_text};
 use super::temporary::end_of_sas;
-use super::{CloudLocation, RequestLimits, Secret, object_lock, profile, regions};
+use super::{CloudAccess, CloudLocation, RequestLimits, Secret, identity, object_lock, regions};
 
 type Store = Arc<dyn ObjectStore>;
 
@@ -63,17 +57,18 @@ pub(super) fn secrets_of(place: &CloudLocation, access: &CloudAccess) -> Vec<Sec
         &access.azure_sas,
     ];
     secrets.extend(given.into_iter().flatten().cloned());
-    let container = match &access.aws {
-        AwsIdentity::Container { token, .. } => token.as_ref(),
-        _ => None,
-    };
-    let application = match &access.azure {
-        AzureIdentity::Application { proof, .. } => Some(proof),
-        _ => None,
-    };
-    for token in [container, application].into_iter().flatten() {
-        if let Token::Text(secret) = token {
-            secrets.push(secret.clone());
+    for name in [identity::aws::CONTAINER_TOKEN, identity::azure::SECRET] {
+        secrets.extend(access.variables.0.get(name).cloned());
+    }
+    // Those of a profile.
+    if let Backend::S3(s3) = &place.backend {
+        if let Ok(Source::Keys(keys)) = Source::of(s3, access) {
+            secrets.extend(
+                keys.token
+                    .into_iter()
+                    .chain([keys.secret_key])
+                    .map(Secret::new),
+            );
         }
     }
     secrets
@@ -139,7 +134,7 @@ fn both<T: ObjectStore + PaginatedListStore>(client: T) -> (Store, Arc<dyn Pagin
 }
 
 /// An identity or a setting that cannot be used, reported when it is needed.
-fn unusable(why: impl Into<String>) -> object_store::Error {
+pub(super) fn unusable(why: impl Into<String>) -> object_store::Error {
     object_store::Error::Generic {
         store: "credentials",
         source: why.into().into(),
@@ -171,7 +166,7 @@ pub(super) async fn region_to_settle(s3: &S3, access: &CloudAccess, network: Net
     if let Some(region) = &access.s3_region {
         return region.clone();
     }
-    let connector = s3_connector(s3, access, network);
+    let connector = s3_connector(s3, access, network, KeysOf::Service);
     let endpoint = match &*s3.endpoint {
         "" => regions::s3(regions::DEFAULT),
         own => own.to_owned(),
@@ -183,16 +178,9 @@ pub(super) async fn region_to_settle(s3: &S3, access: &CloudAccess, network: Net
 }
 
 /// A connector for S3; its credentials are set once they are known.
-fn s3_connector(s3: &S3, access: &CloudAccess, network: Network) -> Connector {
-    let keys = match (s3.access_key.is_empty(), &access.s3_access_key) {
-        _ if !s3.role_arn.is_empty() => KeysOf::Service,
-        (false, _) => KeysOf::Place,
-        (true, Some(_)) => KeysOf::Process,
-        (true, None) if matches!(access.aws, AwsIdentity::Profile { .. }) => KeysOf::Process,
-        (true, None) => KeysOf::Service,
-    };
+fn s3_connector(s3: &S3, access: &CloudAccess, network: Network, keys: KeysOf) -> Connector {
     Connector {
-        inner: Arc::new(ReadsListings),
+        is_for_objects: true,
         network,
         protocol: Protocol::S3(Arc::new(http_client::S3 {
             region: region_of(s3, access).to_owned(),
@@ -264,12 +252,7 @@ pub(super) fn plain_client(
     network: &Network,
     limits: &RequestLimits,
 ) -> object_store::Result<HttpClient> {
-    let plain = Connector {
-        inner: Arc::new(ReqwestConnector::default()),
-        network: network.clone(),
-        protocol: Protocol::Other,
-    };
-    plain.connect(&client_options(endpoint, limits))
+    Connector::plain(network, Protocol::Other).connect(&client_options(endpoint, limits))
 }
 
 pub(super) fn aws(
@@ -277,8 +260,16 @@ pub(super) fn aws(
     access: &CloudAccess,
     network: Network,
 ) -> object_store::Result<AmazonS3> {
-    let connector = s3_connector(s3, access, network);
-    let store = aws_builder(s3, access, &connector)?.build()?;
+    let source = Source::of(s3, access).map_err(unusable)?;
+    let keys = match source {
+        Source::Keys(_) if s3.role_arn.is_empty() && s3.access_key.is_empty() => KeysOf::Process,
+        Source::Keys(_) if s3.role_arn.is_empty() => KeysOf::Place,
+        _ => KeysOf::Service,
+    };
+    let connector = s3_connector(s3, access, network, keys);
+    let builder = aws_builder(s3, access, &connector)?;
+    let provider = source.into_provider(s3, region_of(s3, access), access, &connector.network)?;
+    let store = builder.with_credentials(provider).build()?;
     if let Protocol::S3(signs) = &connector.protocol {
         let _ = signs.credentials.set(store.credentials().clone());
     }
@@ -320,103 +311,7 @@ fn aws_builder(
             builder = builder.with_config(key.parse::<AmazonS3ConfigKey>()?, value);
         }
     }
-    let keys = match keys_of(s3, access)? {
-        Some(keys) => Some(keys),
-        None => identity_keys(&access.aws)?,
-    };
-    if let Some(keys) = keys {
-        builder = builder
-            .with_access_key_id(keys.key_id)
-            .with_secret_access_key(keys.secret_key);
-        if let Some(token) = keys.token {
-            builder = builder.with_token(token);
-        }
-    } else if let Some(lent) = lent_keys(access, connector, region)? {
-        builder = builder.with_credentials(lent);
-    }
-    if !s3.role_arn.is_empty() {
-        let role = Role {
-            sts: sts(access, connector, region)?,
-            arn: s3.role_arn.clone(),
-            session_name: None,
-            proof: Proof::Keys {
-                of: builder.clone().build()?.credentials().clone(),
-                external_id: s3.external_id.clone(),
-            },
-        };
-        builder = builder.with_credentials(Arc::new(Lent::new(role)));
-    }
     Ok(builder)
-}
-
-/// The keys that the place names, or else those of the process.
-fn keys_of(s3: &S3, access: &CloudAccess) -> object_store::Result<Option<AwsCredential>> {
-    let own = (!s3.access_key.is_empty()).then(|| {
-        aws_keys(
-            &s3.access_key,
-            &s3.secret_access_key,
-            Some(&s3.session_token),
-        )
-    });
-    let offered = || {
-        let key_id = access.s3_access_key.as_ref()?.reveal();
-        let secret_key = access.s3_secret_access_key.as_ref()?.reveal();
-        let token = access.s3_session_token.as_ref().map(Secret::reveal);
-        Some(aws_keys(key_id, secret_key, token))
-    };
-    own.or_else(offered).transpose().map_err(unusable)
-}
-
-/// Keys that an identity has for good.
-fn identity_keys(identity: &AwsIdentity) -> object_store::Result<Option<AwsCredential>> {
-    match identity {
-        AwsIdentity::Profile { file, name } => {
-            let keys = profile::read(file, name);
-            keys.map(Some).map_err(unusable)
-        }
-        AwsIdentity::Unusable(why) => Err(unusable(&**why)),
-        _ => Ok(None),
-    }
-}
-
-/// Keys that an identity is lent. `None` leaves it to `object_store` to ask the machine's metadata service.
-fn lent_keys(
-    access: &CloudAccess,
-    connector: &Connector,
-    region: &str,
-) -> object_store::Result<Option<AwsCredentialProvider>> {
-    Ok(match &access.aws {
-        AwsIdentity::WebToken {
-            token_file,
-            role_arn,
-            session_name,
-        } => Some(Arc::new(Lent::new(Role {
-            sts: sts(access, connector, region)?,
-            arn: role_arn.clone(),
-            session_name: session_name.clone(),
-            proof: Proof::WebToken(token_file.clone()),
-        }))),
-        AwsIdentity::Container { url, token } => Some(Arc::new(Lent::new(Agent {
-            client: plain_client(url, &connector.network, &access.limits)?,
-            url: url.clone(),
-            token: token.clone(),
-        }))),
-        _ => None,
-    })
-}
-
-/// Where roles are assumed: in the region of this process, which its network reaches, or else in that of the bucket.
-fn sts(access: &CloudAccess, connector: &Connector, region: &str) -> object_store::Result<Sts> {
-    let region = access.s3_region.as_deref().unwrap_or(region);
-    let endpoint = access
-        .sts_endpoint
-        .clone()
-        .unwrap_or_else(|| regions::sts(region));
-    Ok(Sts {
-        client: plain_client(&endpoint, &connector.network, &access.limits)?,
-        endpoint,
-        region: region.to_owned(),
-    })
 }
 
 /// `object_store` wants the bucket in the host itself where paths do not begin with it, and no slash
@@ -450,59 +345,27 @@ pub(super) fn google(
     network: Network,
 ) -> object_store::Result<GoogleCloudStorage> {
     let connector = Connector {
-        inner: Arc::new(ReadsListings),
-        network,
+        is_for_objects: true,
+        network: network.clone(),
         protocol: Protocol::Other,
     };
     let mut builder = GoogleCloudStorageBuilder::new()
         .with_bucket_name(&gcs.bucket)
         .with_client_options(client_options(&gcs.endpoint, &access.limits))
-        .with_http_connector(connector.clone())
+        .with_http_connector(connector)
         .with_retry(retries(&access.limits));
     if !gcs.endpoint.is_empty() {
         let base = google_base(gcs);
         check_url("the endpoint", base).map_err(unusable)?;
         builder = builder.with_base_url(base);
     }
-    let own = Some(&*gcs.credentials_blob).filter(|blob| !blob.is_empty());
-    let given = own.or(access.gcs_credentials.as_ref().map(Secret::reveal));
-    match (given, &access.google) {
-        (Some(text), _) => with_google_file(builder, text, &connector, &access.limits)?,
-        (None, GoogleIdentity::File(file)) => {
-            let unnamed = builder.clone();
-            let limits = access.limits;
-            let build = move |text: &str| -> object_store::Result<GcpCredentialProvider> {
-                let named = with_google_file(unnamed.clone(), text, &connector, &limits)?;
-                Ok(named.build()?.credentials().clone())
-            };
-            builder.with_credentials(Arc::new(FromFile::open(file, Box::new(build))?))
-        }
-        (None, GoogleIdentity::Machine) => builder,
-        (None, GoogleIdentity::Unusable(why)) => return Err(unusable(&**why)),
-    }
-    .build()
+    identity::google::authorize(builder, gcs, access, &network)?.build()
 }
 
 /// BR's endpoint is that of the JSON API; `object_store` speaks the XML API beside it.
 fn google_base(gcs: &Gcs) -> &str {
     let endpoint = gcs.endpoint.trim_end_matches('/');
     endpoint.strip_suffix("/storage/v1").unwrap_or(endpoint)
-}
-
-/// The client of whom a file of Google's tools names.
-fn with_google_file(
-    builder: GoogleCloudStorageBuilder,
-    text: &str,
-    connector: &Connector,
-    limits: &RequestLimits,
-) -> object_store::Result<GoogleCloudStorageBuilder> {
-    Ok(match Kind::of(text).map_err(unusable)? {
-        Kind::ServiceAccount => builder.with_service_account_key(text),
-        Kind::User(login) => builder.with_credentials(Arc::new(Lent::new(User {
-            client: plain_client(&login.token_uri, &connector.network, limits)?,
-            login,
-        }))),
-    })
 }
 
 fn azure_account<'a>(azure: &'a AzureBlobStorage, access: &'a CloudAccess) -> Option<&'a String> {
@@ -549,58 +412,20 @@ fn microsoft(
         builder = builder.with_config(AzureConfigKey::SasKey, sas);
     } else if let Some(key) = given(&azure.shared_key, &access.azure_key) {
         builder = builder.with_access_key(key);
-    } else {
-        builder = with_azure_identity(builder, &access.azure)?;
     }
-    Ok(builder.with_http_connector(Connector {
-        inner: Arc::new(ReadsListings),
+    let builder = builder.with_http_connector(Connector {
+        is_for_objects: true,
         network,
         protocol: Protocol::Azure { ended },
-    }))
+    });
+    match &access.providers.azure {
+        Some(provider) if !own => Ok(builder.with_credentials(provider.clone())),
+        _ if own || access.azure_sas.is_some() || access.azure_key.is_some() => Ok(builder),
+        _ => identity::azure::authorize(builder, access),
+    }
 }
 
-fn with_azure_identity(
-    builder: MicrosoftAzureBuilder,
-    identity: &AzureIdentity,
-) -> object_store::Result<MicrosoftAzureBuilder> {
-    Ok(match identity {
-        AzureIdentity::Unusable(why) => {
-            return Err(unusable(&**why));
-        }
-        AzureIdentity::Machine {
-            client_id,
-            endpoint,
-        } => {
-            if let Some(url) = endpoint {
-                check_url("IDENTITY_ENDPOINT", url).map_err(unusable)?;
-            }
-            let named = client_id.iter().fold(builder, |b, id| b.with_client_id(id));
-            endpoint
-                .iter()
-                .fold(named, |b, url| b.with_msi_endpoint(url))
-        }
-        AzureIdentity::Application {
-            client_id,
-            tenant_id,
-            authority_host,
-            proof,
-        } => {
-            let authority = authority_host.as_deref().unwrap_or("https://authority");
-            let url = format!("{}/{tenant_id}/token", authority.trim_end_matches('/'));
-            check_url("the authority with the tenant", &url).map_err(unusable)?;
-            let named = builder.with_client_id(client_id).with_tenant_id(tenant_id);
-            let named = authority_host.iter().fold(named, |b, host| {
-                b.with_authority_host(host.trim_end_matches('/'))
-            });
-            match proof {
-                Token::Text(secret) => named.with_client_secret(secret.reveal().trim()),
-                Token::File(file) => named.with_federated_token_file(file.to_string_lossy()),
-            }
-        }
-    })
-}
-
-fn client_options(endpoint: &str, limits: &RequestLimits) -> ClientOptions {
+pub(super) fn client_options(endpoint: &str, limits: &RequestLimits) -> ClientOptions {
     let scheme = endpoint.split_once("://").map_or("", |(scheme, _)| scheme);
     ClientOptions::new()
         // Only where the endpoint says so.
@@ -610,7 +435,7 @@ fn client_options(endpoint: &str, limits: &RequestLimits) -> ClientOptions {
         .with_pool_idle_timeout(IDLE_TIMEOUT)
 }
 
-fn retries(limits: &RequestLimits) -> RetryConfig {
+pub(super) fn retries(limits: &RequestLimits) -> RetryConfig {
     RetryConfig {
         backoff: BackoffConfig {
             max_backoff: Duration::from_secs(10),
@@ -652,7 +477,7 @@ mod tests {
                 ..S3::default()
             };
             let access = CloudAccess::default();
-            let connector = s3_connector(&s3, &access, Network::default());
+            let connector = s3_connector(&s3, &access, Network::default(), KeysOf::Place);
             let builder = aws_builder(&s3, &access, &connector).unwrap();
             assert_eq!(
                 builder.get_config_value(&AmazonS3ConfigKey::Region),

@@ -15,15 +15,20 @@ use hyper_util::client::proxy::matcher::Matcher;
 use object_store::aws::{AwsAuthorizer, AwsCredentialProvider};
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpRequestBody,
-    HttpResponse, HttpService,
+    HttpResponse, HttpService, ReqwestConnector,
 };
 use object_store::{Certificate, ClientOptions};
 
-use super::answers::{KeysOf, meaning_of_s3, words_of};
+use super::ConnectionPool;
+use super::answers::{KeysOf, meaning_of_s3};
 use super::guessed_region::{self, GuessedRegion};
+use super::listing::ReadsListings;
 use super::network::{Network, Proxy};
+use super::response::with_advice;
+use super::self_signed::SelfSignedConnector;
 use super::sendable::check_url;
 use super::temporary::system_time;
+use crate::error::with_causes;
 use crate::redact::{Secret, scrub};
 
 /// The header of S3's protocol that temporary keys come with.
@@ -32,8 +37,8 @@ const SESSION_TOKEN: &str = "x-amz-security-token";
 /// Makes the clients.
 #[derive(Clone, Debug)]
 pub(super) struct Connector {
-    /// Makes those beneath.
-    pub(super) inner: Arc<dyn HttpConnector>,
+    /// Whether the clients read and write objects, and so need [`ReadsListings`].
+    pub(super) is_for_objects: bool,
     pub(super) network: Network,
     pub(super) protocol: Protocol,
 }
@@ -45,6 +50,10 @@ pub(super) enum Protocol {
     Azure {
         /// How the SAS token has ended, if it has an end.
         ended: Option<SasEnd>,
+    },
+    /// The providers of `object_store` for AWS. It would refuse an STS without TLS, such as MinIO's.
+    Sts {
+        allows_http: bool,
     },
     /// Google's, whose refusals say what they mean, and services that lend credentials, whose refusals whoever asks
     /// reads himself.
@@ -88,12 +97,28 @@ impl S3 {
     }
 }
 
+impl Connector {
+    /// For other services than a bucket.
+    pub(super) fn plain(network: &Network, protocol: Protocol) -> Self {
+        Self {
+            is_for_objects: false,
+            network: network.clone(),
+            protocol,
+        }
+    }
+}
+
 impl HttpConnector for Connector {
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
-        let clients = Clients::new(self, options)?;
+        let options = match self.protocol {
+            Protocol::Sts { allows_http: true } => options.clone().with_allow_http(true),
+            _ => options.clone(),
+        };
+        let pool = self.network.connections.as_ref();
+        let clients = Clients::new(self, &options, Arc::new(ReqwestConnector::default()), pool)?;
         Ok(HttpClient::new(Service {
             connector: self.clone(),
-            options: options.clone(),
+            options,
             clients: RwLock::new(Arc::new(clients)),
         }))
     }
@@ -111,16 +136,6 @@ pub(super) fn request(method: Method, url: &str) -> object_store::Result<HttpReq
     built.map_err(|error| invalid(format!("{url} is not a URL: {error}")))
 }
 
-/// A form, as services want it that lend credentials.
-pub(super) fn form(url: &str, fields: &[(&str, &str)]) -> object_store::Result<HttpRequest> {
-    let mut asked = request(Method::POST, url)?;
-    let form_type = HeaderValue::from_static("application/x-www-form-urlencoded");
-    asked.headers_mut().insert(CONTENT_TYPE, form_type);
-    let mut body = ::url::form_urlencoded::Serializer::new(String::new());
-    *asked.body_mut() = body.extend_pairs(fields).finish().into();
-    Ok(asked)
-}
-
 /// One for each way out.
 struct Clients {
     direct: HttpClient,
@@ -128,16 +143,22 @@ struct Clients {
     https: Option<HttpClient>,
     /// Selects the requests for `http` and `https`.
     proxied: Option<Matcher>,
-    /// The authorities that they trust beside those of the system, as read.
-    authorities: Vec<u8>,
 }
 
 impl Clients {
-    fn new(connector: &Connector, options: &ClientOptions) -> object_store::Result<Self> {
+    fn new(
+        connector: &Connector,
+        options: &ClientOptions,
+        mut base: Arc<dyn HttpConnector>,
+        pool: Option<&ConnectionPool>,
+    ) -> object_store::Result<Self> {
+        if connector.is_for_objects {
+            base = Arc::new(ReadsListings(base));
+        }
         let (options, authorities) = trusting(&connector.network, options)?;
-        let connect = |options: &ClientOptions| match &connector.network.connections {
-            Some(pool) => pool.client(connector.inner.as_ref(), options, &authorities),
-            None => connector.inner.connect(options),
+        let connect = |options: &ClientOptions| match pool {
+            Some(pool) => pool.client(base.as_ref(), options, &authorities),
+            None => base.connect(options),
         };
         let Some(proxies) = &connector.network.proxies else {
             return Ok(Self {
@@ -145,7 +166,6 @@ impl Clients {
                 http: None,
                 https: None,
                 proxied: None,
-                authorities,
             });
         };
         let through = |proxy: Option<&Proxy>| {
@@ -160,7 +180,6 @@ impl Clients {
             http: through(proxies.http())?,
             https: through(proxies.https())?,
             proxied: Some(proxies.matcher()),
-            authorities,
         })
     }
 }
@@ -202,9 +221,11 @@ impl fmt::Debug for Service {
 
 #[async_trait]
 impl HttpService for Service {
-    async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+    async fn call(&self, mut request: HttpRequest) -> Result<HttpResponse, HttpError> {
+        let web_token = trim_web_token(&mut request);
         let (method, uri) = (request.method().clone(), request.uri().clone());
-        let secrets = secrets_in(request.headers());
+        let mut secrets = secrets_in(request.headers());
+        secrets.extend(web_token);
         let are_temporary = request.headers().contains_key(SESSION_TOKEN);
         let guessed = match &self.connector.protocol {
             Protocol::S3(s3) => s3.guessed.as_ref().map(|guessed| (s3, guessed)),
@@ -247,30 +268,28 @@ impl Service {
 
     async fn send(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let uri = request.uri().clone();
-        let kept = self
-            .connector
-            .network
-            .ca_path
-            .is_some()
-            .then(|| request.clone());
-        let answer = self.send_once(&self.clients(), request).await;
-        match (&self.connector.network.connections, &answer) {
-            // Only a new client reads the authorities of the system again.
-            (Some(pool), Err(error)) if is_about_certificates(error) => pool.clear(),
-            _ => {}
+        let first = match self.send_once(&self.clients(), request.clone()).await {
+            Err(error) if is_about_certificates(&error) => error,
+            answer => return answer,
+        };
+        if let Some(pool) = &self.connector.network.connections {
+            pool.clear();
         }
-        match answer {
-            // The file may have been replaced since it was read.
-            Err(error) if is_about_certificates(&error) => match (kept, self.trust_anew()) {
-                (Some(request), Some(clients)) => self.send_once(&clients, request).await,
-                _ => Err(error),
+        // The trusted certificates may have changed since they were read, or the server's may be one of them.
+        let Some(clients) = self.trust_anew() else {
+            return Err(self.name_certificate(&uri, &first));
+        };
+        let answer = self.send_once(&clients, request).await;
+        match &answer {
+            Err(error) if is_about_certificates(error) => {
+                return Err(self.name_certificate(&uri, error));
             }
-            .map_err(|error| match is_about_certificates(&error) {
-                true => self.name_certificate(&uri, error),
-                false => error,
-            }),
-            answer => answer,
+            Err(_) => {}
+            Ok(_) => {
+                *self.clients.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(clients)
+            }
         }
+        answer
     }
 
     async fn send_once(
@@ -316,29 +335,28 @@ impl Service {
         }
     }
 
-    /// New clients, if the company's authorities are others than those that the old ones trust.
-    fn trust_anew(&self) -> Option<Arc<Clients>> {
-        let path = self.connector.network.ca_path.as_ref()?;
-        if pitr_env::secret_file::read(path).ok()? == self.clients().authorities {
-            return None;
-        }
-        let clients = Arc::new(Clients::new(&self.connector, &self.options).ok()?);
-        let mut held = self.clients.write().unwrap_or_else(PoisonError::into_inner);
-        *held = Arc::clone(&clients);
-        Some(clients)
+    fn trust_anew(&self) -> Option<Clients> {
+        let (_, pem) = trusting(&self.connector.network, &self.options).ok()?;
+        let base = Arc::new(SelfSignedConnector::new(&pem)?);
+        Clients::new(&self.connector, &self.options, base, None).ok()
     }
 
-    fn name_certificate(&self, uri: &Uri, error: HttpError) -> HttpError {
+    fn name_certificate(&self, uri: &Uri, error: &HttpError) -> HttpError {
         let host = uri.host().unwrap_or_default();
+        let text = with_causes(error);
+        let reason = text
+            .rsplit("invalid peer certificate: ")
+            .next()
+            .unwrap_or_default();
         // An authority that was made anew under its old name shows in its signature only.
-        let words = words_of(&error);
-        if !["UnknownIssuer", "BadSignature"]
+        let is_unknown = ["UnknownIssuer", "BadSignature", "CaUsedAsEndEntity"]
             .iter()
-            .any(|word| words.contains(word))
-        {
-            return with_words(format!("the certificate of {host} is not valid"), error);
-        }
+            .any(|word| reason.contains(word));
         let what = match &self.connector.network.ca_path {
+            _ if reason.contains("UnsupportedCertVersion") => format!(
+                "the certificate of {host} has the obsolete X.509 version 1: create one with a subjectAltName"
+            ),
+            _ if !is_unknown => format!("the certificate of {host} is not valid: {reason}"),
             Some(path) => format!(
                 "the certificate of {host} is signed neither by an authority that this system trusts nor by one in {}",
                 path.display()
@@ -348,7 +366,7 @@ impl Service {
                  company's authority: `ca-path=FILE` in the URL, `storage.ca-path` in the configuration of `serve`"
             ),
         };
-        with_words(what, error)
+        HttpError::new_boxed(error.kind(), what.into())
     }
 
     /// Passes a refusal on, with its reason in the body.
@@ -378,7 +396,7 @@ impl Service {
                 let known = meaning_of_s3(head.status, headers, &body, region, keys);
                 if let Some((status, meaning)) = known {
                     head.status = status;
-                    body = format!("{meaning}: {body}");
+                    body = with_advice(&body, &meaning);
                 }
             }
             Protocol::Azure { ended } => {
@@ -393,11 +411,11 @@ impl Service {
                 if let Some(sas) = over {
                     if head.status == StatusCode::FORBIDDEN {
                         let advice = sas.keys.advice_when_ended();
-                        body = format!("{advice} (sas-token, at {}): {body}", sas.at);
+                        body = with_advice(&body, &format!("{advice} (sas-token, at {})", sas.at));
                     }
                 }
             }
-            Protocol::Other => {}
+            Protocol::Sts { .. } | Protocol::Other => {}
         }
         Ok(HttpResponse::from_parts(head, body.into()))
     }
@@ -418,6 +436,20 @@ impl Service {
         let body = answer.into_body().bytes().await.ok()?;
         Some(text(&body, &secrets))
     }
+}
+
+/// Returns the token in a request of `object_store` for a web identity, and removes the line break that its file may have.
+fn trim_web_token(request: &mut HttpRequest) -> Option<Secret> {
+    let (_, token) = request.uri().query()?.split_once("&WebIdentityToken=")?;
+    let trimmed = token
+        .trim_end_matches("%0A")
+        .trim_end_matches("%0D")
+        .to_owned();
+    let uri = request.uri().to_string();
+    *request.uri_mut() = format!("{}{trimmed}", uri.strip_suffix(token)?)
+        .parse()
+        .ok()?;
+    Some(Secret::new(trimmed))
 }
 
 /// What a server could repeat of a request, and nobody knew when the storage was opened.
@@ -461,11 +493,11 @@ fn is_of_a_proxy(uri: &Uri, answer: &HttpResponse) -> bool {
 }
 
 fn is_about_certificates(error: &HttpError) -> bool {
-    words_of(error).contains("invalid peer certificate")
+    with_causes(error).contains("invalid peer certificate")
 }
 
 /// The same error, with what it means before it.
 fn with_words(what: String, error: HttpError) -> HttpError {
-    let words = format!("{what}: {}", words_of(&error));
+    let words = format!("{what}: {}", with_causes(&error));
     HttpError::new_boxed(error.kind(), words.into())
 }

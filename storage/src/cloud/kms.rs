@@ -3,30 +3,33 @@
 //! `object_store` signs the requests and renews the credentials, so a KMS is reached with the same identities, proxies and certificate
 //! authorities as a bucket.
 
-use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use http::header::{AUTHORIZATION, CONTENT_TYPE};
-use http::{HeaderValue, Method, StatusCode};
+use http::{HeaderValue, Method};
 use object_store::aws::{AwsAuthorizer, AwsCredentialProvider};
 use object_store::client::{HttpClient, HttpRequest};
 use object_store::gcp::GcpCredentialProvider;
 use pitr_format::Class;
+use pitr_proto::backup::storage_backend::Backend;
 use pitr_proto::backup::{Gcs, S3};
 use pitr_proto::encryptionpb::MasterKeyKms;
 use serde_json::{Value, json};
 
-use super::{CloudAccess, GoogleIdentity, Secret, connect, http_client, regions};
+use super::identity::{self, IssueError};
+use super::live::{Live, Verdict};
+use super::response::{ErrorResponse, shorten};
+use super::{CloudAccess, Secret, connect, http_client, regions};
+use crate::error::with_causes;
 use crate::redact::scrub;
 
 /// That of TiKV.
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// `object_store` only provides credentials for a bucket. No request goes there.
 const PLACEHOLDER_BUCKET: &str = "kms";
-/// Characters of a refusal that are reported.
-const MAX_MESSAGE_LEN: usize = 400;
 
 /// Why a KMS did not do what was asked. The text has no credentials.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -35,6 +38,8 @@ pub struct KmsError {
     /// Whether another attempt may succeed.
     pub class: Class,
     message: String,
+    /// The service's name for the error.
+    code: Option<String>,
 }
 
 impl KmsError {
@@ -45,13 +50,14 @@ impl KmsError {
             "InvalidCiphertextException",
             "INVALID_ARGUMENT",
         ]
-        .iter()
-        .any(|code| self.message.contains(code))
+        .contains(&self.code.as_deref().unwrap_or_default())
     }
 }
 
 /// One key of a KMS.
-pub struct Kms {
+pub struct Kms(Live<Client>);
+
+struct Client {
     client: HttpClient,
     endpoint: String,
     key_id: String,
@@ -72,6 +78,58 @@ impl Kms {
     pub fn open(key: &MasterKeyKms, access: &CloudAccess) -> Result<Self, KmsError> {
         let mut access = access.clone();
         access.limits.request_timeout = TIMEOUT;
+        let google_file = key.gcp_kms.as_ref().map(|google| &google.credential);
+        if let Some(file) = google_file.filter(|file| !file.is_empty()) {
+            access.gcs_credentials = None;
+            access.providers.google = None;
+            access
+                .variables
+                .0
+                .insert(identity::google::FILE, Secret::new(file.clone()));
+        }
+        let cloud = match key.vendor.as_str() {
+            "" | "aws" => Backend::S3(S3::default()),
+            _ => Backend::Gcs(Gcs::default()),
+        };
+        let mut files = identity::files(&cloud, &access.variables);
+        files.extend(access.network.ca_path.clone());
+        let key = key.clone();
+        Live::open(&access, files, move |access| Client::new(&key, access)).map(Kms)
+    }
+
+    /// Returns a new key of 32 bytes and its ciphertext. `random` becomes that key where the service does not generate one.
+    pub async fn generate_key(&self, random: [u8; 32]) -> Result<(Vec<u8>, Vec<u8>), KmsError> {
+        let call = |client: Arc<Client>| async move { client.generate_key(random).await };
+        self.0.call(call, verdict).await
+    }
+
+    /// Decrypts what [`Kms::generate_key`] or TiKV got for this key.
+    pub async fn decrypt(&self, ciphertext: &[u8]) -> Result<Vec<u8>, KmsError> {
+        Ok(self.decrypt_and_identify(ciphertext).await?.0)
+    }
+
+    /// Like [`Kms::decrypt`], and also returns the ARN of the key if the service is AWS. With an empty key ID, AWS uses the key that the
+    /// ciphertext names.
+    pub async fn decrypt_and_identify(
+        &self,
+        ciphertext: &[u8],
+    ) -> Result<(Vec<u8>, Option<String>), KmsError> {
+        let call = |client: Arc<Client>| async move { client.decrypt(ciphertext).await };
+        self.0.call(call, verdict).await
+    }
+}
+
+/// AWS refuses credentials with the status 400 and one of many codes.
+fn verdict<T>(result: &Result<T, KmsError>) -> Verdict {
+    match result {
+        Err(error) if error.class == Class::Retry => Verdict::Unknown,
+        Err(error) if !error.is_other_key() => Verdict::Refused,
+        _ => Verdict::Accepted,
+    }
+}
+
+impl Client {
+    fn new(key: &MasterKeyKms, access: &CloudAccess) -> Result<Self, KmsError> {
         let given = key.aws_kms.clone().unwrap_or_default();
         let own = [
             Some(Secret::new(given.secret_access_key.clone())),
@@ -81,7 +139,8 @@ impl Kms {
         let secrets: Vec<_> = own.into_iter().flatten().collect();
         let unusable = |error: object_store::Error| KmsError {
             class: Class::Permanent,
-            message: scrub(&error.to_string(), &secrets),
+            message: scrub(&shorten(&error.to_string()), &secrets),
+            code: None,
         };
         let (service, default_endpoint) = match key.vendor.as_str() {
             "" | "aws" => {
@@ -93,7 +152,7 @@ impl Kms {
                     ..S3::default()
                 };
                 let store =
-                    connect::aws(&place, &access, access.network.clone()).map_err(unusable)?;
+                    connect::aws(&place, access, access.network.clone()).map_err(unusable)?;
                 let service = Service::Aws {
                     credentials: store.credentials().clone(),
                     region: key.region.clone(),
@@ -104,20 +163,12 @@ impl Kms {
                 )
             }
             "gcp" | "gcp_v2" => {
-                if let Some(google) = key
-                    .gcp_kms
-                    .as_ref()
-                    .filter(|google| !google.credential.is_empty())
-                {
-                    access.gcs_credentials = None;
-                    access.google = GoogleIdentity::File(PathBuf::from(&google.credential));
-                }
                 let place = Gcs {
                     bucket: PLACEHOLDER_BUCKET.to_owned(),
                     ..Gcs::default()
                 };
                 let store =
-                    connect::google(&place, &access, access.network.clone()).map_err(unusable)?;
+                    connect::google(&place, access, access.network.clone()).map_err(unusable)?;
                 (
                     Service::Google(store.credentials().clone()),
                     "https://cloudkms.googleapis.com".to_owned(),
@@ -128,6 +179,7 @@ impl Kms {
                 return Err(KmsError {
                     class: Class::Permanent,
                     message,
+                    code: None,
                 });
             }
         };
@@ -137,7 +189,7 @@ impl Kms {
         };
         let client =
             connect::plain_client(&endpoint, &access.network, &access.limits).map_err(unusable)?;
-        Ok(Kms {
+        Ok(Client {
             client,
             endpoint,
             key_id: key.key_id.trim_end_matches('/').to_owned(),
@@ -146,8 +198,7 @@ impl Kms {
         })
     }
 
-    /// Returns a new key of 32 bytes and its ciphertext. `random` becomes that key where the service does not generate one.
-    pub async fn generate_key(&self, random: [u8; 32]) -> Result<(Vec<u8>, Vec<u8>), KmsError> {
+    async fn generate_key(&self, random: [u8; 32]) -> Result<(Vec<u8>, Vec<u8>), KmsError> {
         match self.service {
             Service::Aws { .. } => {
                 let answer = self
@@ -173,17 +224,7 @@ impl Kms {
         }
     }
 
-    /// Decrypts what [`Kms::generate_key`] or TiKV got for this key.
-    pub async fn decrypt(&self, ciphertext: &[u8]) -> Result<Vec<u8>, KmsError> {
-        Ok(self.decrypt_and_identify(ciphertext).await?.0)
-    }
-
-    /// Like [`Kms::decrypt`], and also returns the ARN of the key if the service is AWS. With an empty key ID, AWS uses the key that the
-    /// ciphertext names.
-    pub async fn decrypt_and_identify(
-        &self,
-        ciphertext: &[u8],
-    ) -> Result<(Vec<u8>, Option<String>), KmsError> {
+    async fn decrypt(&self, ciphertext: &[u8]) -> Result<(Vec<u8>, Option<String>), KmsError> {
         let encoded = BASE64_STANDARD.encode(ciphertext);
         let (action, body, field) = match self.service {
             Service::Aws { .. } if self.key_id.is_empty() => {
@@ -203,22 +244,11 @@ impl Kms {
 
     async fn call(&self, action: &str, body: Value) -> Result<Value, KmsError> {
         let request = self.request(action, &body).await.map_err(|error| {
-            let is_refused = matches!(
-                error,
-                object_store::Error::PermissionDenied { .. }
-                    | object_store::Error::Unauthenticated { .. }
-            );
-            self.error(
-                if is_refused {
-                    Class::Permanent
-                } else {
-                    Class::Retry
-                },
-                &error.to_string(),
-            )
+            let error = IssueError::of(error);
+            self.error(class_of(!error.is_final), &shorten(&error.message))
         })?;
         let unanswered = |error: object_store::client::HttpError| {
-            self.error(Class::Retry, &format!("no answer: {error}"))
+            self.error(Class::Retry, &shorten(&with_causes(&error)))
         };
         let answer = self.client.execute(request).await.map_err(unanswered)?;
         let status = answer.status();
@@ -226,19 +256,15 @@ impl Kms {
         if status.is_success() {
             return Ok(serde_json::from_slice(&bytes).unwrap_or_default());
         }
-        let text = String::from_utf8_lossy(&bytes);
-        // AWS reports throttling with the status 400.
-        let may_pass = status.is_server_error()
-            || status == StatusCode::TOO_MANY_REQUESTS
-            || text.contains("ThrottlingException");
-        Err(self.error(
-            if may_pass {
-                Class::Retry
-            } else {
-                Class::Permanent
-            },
-            &format!("{action} failed with {status}: {text}"),
-        ))
+        let response = ErrorResponse::new(Some(status), &String::from_utf8_lossy(&bytes));
+        let error = self.error(
+            class_of(response.may_pass()),
+            &format!("{action} failed: {response}"),
+        );
+        Err(KmsError {
+            code: response.code,
+            ..error
+        })
     }
 
     async fn request(&self, action: &str, body: &Value) -> object_store::Result<HttpRequest> {
@@ -289,14 +315,19 @@ impl Kms {
     }
 
     fn error(&self, class: Class, what: &str) -> KmsError {
-        let words = scrub(what, &self.secrets)
-            .split_whitespace()
-            .collect::<Vec<_>>()
-            .join(" ");
-        let what: String = words.chars().take(MAX_MESSAGE_LEN).collect();
+        let what = scrub(what, &self.secrets);
         KmsError {
             class,
             message: format!("the KMS at {}: {what}", super::without_user(&self.endpoint)),
+            code: None,
         }
+    }
+}
+
+fn class_of(may_pass: bool) -> Class {
+    if may_pass {
+        Class::Retry
+    } else {
+        Class::Permanent
     }
 }

@@ -27,7 +27,7 @@ use object_store::{ClientOptions, ListResult, ObjectMeta};
 use pitr_format::Class;
 
 use super::storage::transport;
-use crate::error::{Context, StorageErrorKind};
+use crate::error::{Cause, Context, StorageErrorKind};
 use crate::object_reader::{directory_of, is_listed, version_of};
 use crate::{ObjectInfo, ObjectVersion, Result, StorageError};
 
@@ -81,43 +81,71 @@ impl Listing {
         most: usize,
         context: Context<'_>,
     ) -> Result<Vec<ObjectVersion>> {
-        // Azure's protocol can begin behind a name only in versions that not every server knows.
-        if !self.is_azure {
-            let (mut found, mut last, mut is_sorted) = (BTreeMap::new(), String::new(), true);
-            let (offset, mut ignores_offset) = (format!("{}{after}", self.root), false);
-            let first = PaginatedListOptions {
-                offset: Some(offset.clone()),
-                ..Default::default()
-            };
-            let listed = self.each_page_of(prefix, first, context, |page| {
-                for meta in page.objects {
-                    let key = meta.location.as_ref();
-                    is_sorted &= *last <= *key;
-                    ignores_offset |= *key < *offset;
-                    key.clone_into(&mut last);
-                    let name = key
-                        .strip_prefix(&self.root)
-                        .filter(|name| *name > after && is_listed(name, prefix));
-                    if let Some(name) = name {
-                        found.insert(name.to_owned(), (meta.size, version_of(&meta)));
-                    }
+        let (mut found, mut last, mut is_sorted) = (BTreeMap::new(), String::new(), true);
+        let (offset, mut ignores_offset) = (format!("{}{after}", self.root), false);
+        let first = PaginatedListOptions {
+            offset: Some(offset.clone()),
+            ..Default::default()
+        };
+        let listed = self.each_page_of(prefix, first, context, |page| {
+            for meta in page.objects {
+                let key = meta.location.as_ref();
+                is_sorted &= *last <= *key;
+                ignores_offset |= *key < *offset;
+                key.clone_into(&mut last);
+                let name = key
+                    .strip_prefix(&self.root)
+                    .filter(|name| *name > after && is_listed(name, prefix));
+                if let Some(name) = name {
+                    found.insert(name.to_owned(), (meta.size, version_of(&meta)));
                 }
-                // Otherwise the caller's next page would list all earlier names again.
-                if is_sorted && (found.len() < most || ignores_offset) {
-                    ControlFlow::Continue(())
-                } else {
-                    ControlFlow::Break(())
-                }
-            });
-            match listed.await {
-                Ok(()) if is_sorted => return Ok(with_versions(found)),
-                Err(error) if !is_unsupported(&error) => return Err(error),
-                _ => {}
             }
+            // Otherwise the caller's next page would list all earlier names again.
+            if is_sorted && (found.len() < most || ignores_offset) {
+                ControlFlow::Continue(())
+            } else {
+                ControlFlow::Break(())
+            }
+        });
+        match listed.await {
+            Ok(()) if is_sorted => return Ok(with_versions(found)),
+            Err(error) if !is_unsupported(&error) => return Err(error),
+            _ => {}
         }
         let mut listed = self.list_versions(prefix, context).await?;
         listed.retain(|listed| listed.object.path.as_str() > after);
         Ok(listed)
+    }
+
+    /// See [`super::CloudLocation::lists_from_name`].
+    pub(super) async fn lists_from_name(
+        &self,
+        existing: &str,
+        context: Context<'_>,
+    ) -> Result<bool> {
+        let name = format!("{}{existing}", self.root);
+        let behind = PaginatedListOptions {
+            offset: Some(format!("{name}0")),
+            ..Default::default()
+        };
+        let mut is_listed = [false; 2];
+        for (is_listed, first) in is_listed
+            .iter_mut()
+            .zip([PaginatedListOptions::default(), behind])
+        {
+            let listed = self.each_page_of(existing, first, context, |page| {
+                *is_listed |= page
+                    .objects
+                    .iter()
+                    .any(|meta| meta.location.as_ref() == name);
+                ControlFlow::Continue(())
+            });
+            match listed.await {
+                Err(error) if is_unsupported(&error) => return Ok(false),
+                listed => listed?,
+            }
+        }
+        Ok(is_listed == [true, false])
     }
 
     /// The folders of [`crate::Storage::folders`], in as many requests as there are thousands of them.
@@ -219,7 +247,7 @@ impl Listing {
 /// Whether a simpler request may succeed where this one failed. Servers answer 400 to a parameter that they do not know, which
 /// otherwise counts as an error to retry.
 fn is_unsupported(error: &StorageError) -> bool {
-    error.class() != Class::Retry || error.detail.contains("status code: 400")
+    error.class() != Class::Retry || error.cause == Cause::Http(400)
 }
 
 fn with_versions(found: BTreeMap<String, (u64, String)>) -> Vec<ObjectVersion> {
@@ -274,11 +302,11 @@ struct Truncated;
 
 /// Makes clients that read the answers to listings before `object_store` does.
 #[derive(Debug)]
-pub(super) struct ReadsListings;
+pub(super) struct ReadsListings(pub(super) Arc<dyn HttpConnector>);
 
 impl HttpConnector for ReadsListings {
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
-        let client = transport::connect(options)?;
+        let client = transport::connect(self.0.as_ref(), options)?;
         Ok(HttpClient::new(ListingReader(client)))
     }
 }

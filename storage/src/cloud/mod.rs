@@ -7,15 +7,13 @@
 //! promises of [`crate::Storage`] on it. Environment variables are the binary's business: it passes
 //! what it found as [`CloudAccess`], which fills what the place leaves open.
 //!
-//! Who asks is decided in `variables` and `connect`; keys that end are renewed by `lender`; what a refusal
-//! means is told by `http_client`.
+//! `identity` selects the credentials, `live` replaces them while a storage is open, and `lending` passes them to the TiKVs. `refusal`
+//! interprets errors.
 //!
 //! Invariant: no secret of a place or of the access is in any `Debug`, `Display` or error
 //! ([`crate::redact`]).
 
 mod access;
-#[cfg(feature = "cloud")]
-mod agent;
 #[cfg(feature = "cloud")]
 mod answers;
 #[cfg(feature = "cloud")]
@@ -23,18 +21,20 @@ mod connect;
 mod connection_pool;
 mod credentials;
 #[cfg(feature = "cloud")]
-mod google;
-#[cfg(feature = "cloud")]
 mod guessed_region;
 #[cfg(feature = "cloud")]
 mod http_client;
 #[cfg(feature = "cloud")]
+mod identity;
+#[cfg(feature = "cloud")]
 mod kms;
 #[cfg(feature = "cloud")]
-mod lender;
+mod lending;
 mod limits;
 #[cfg(feature = "cloud")]
 mod listing;
+#[cfg(feature = "cloud")]
+mod live;
 // Without a cloud its settings are read, and nobody connects.
 #[cfg_attr(not(feature = "cloud"), allow(dead_code))]
 mod network;
@@ -42,15 +42,18 @@ mod network;
 mod object_history;
 mod object_lock;
 mod params;
-mod profile;
+#[cfg(feature = "cloud")]
+mod refusal;
 #[cfg(feature = "cloud")]
 mod regions;
+#[cfg(feature = "cloud")]
+mod response;
+#[cfg(feature = "cloud")]
+mod self_signed;
 #[cfg(feature = "cloud")]
 mod sendable;
 #[cfg(feature = "cloud")]
 mod storage;
-#[cfg(feature = "cloud")]
-mod sts;
 mod temporary;
 mod url;
 mod variables;
@@ -63,12 +66,19 @@ use pitr_proto::backup::StorageBackend;
 use pitr_proto::backup::storage_backend::Backend;
 
 pub use crate::redact::Secret;
-pub use access::{AwsIdentity, AzureIdentity, CloudAccess, GoogleIdentity, Token};
+pub use access::CloudAccess;
 #[doc(hidden)]
 pub use connection_pool::ConnectionPool;
 pub use credentials::{has_credentials, without_credentials};
 #[cfg(feature = "cloud")]
+pub use identity::Providers;
+#[cfg(feature = "cloud")]
+#[doc(hidden)]
+pub use identity::{AwsProfile, IssueError, Issuer, Logins};
+#[cfg(feature = "cloud")]
 pub use kms::{Kms, KmsError};
+#[cfg(feature = "cloud")]
+pub use lending::without_login;
 pub use limits::RequestLimits;
 pub use network::{Network, Proxies};
 #[cfg(feature = "cloud")]
@@ -76,6 +86,8 @@ pub use object_history::{ListedObject, ObjectHistory, Retention, Visibility};
 pub use object_lock::with_write_checksums;
 pub use temporary::TemporaryKeys;
 pub(crate) use url::parse;
+#[doc(hidden)]
+pub use variables::Variables;
 
 use crate::error::{Context, StorageErrorKind};
 use crate::location::IN_PATH;
@@ -87,6 +99,8 @@ pub struct CloudLocation {
     backend: Backend,
     /// Of the URL; no task has it.
     ca_path: Option<PathBuf>,
+    /// The URL's source of the Google credentials in `backend`.
+    credentials_file: Option<PathBuf>,
 }
 
 impl fmt::Debug for CloudLocation {
@@ -101,6 +115,7 @@ impl CloudLocation {
         let place = Self {
             backend: backend.clone(),
             ca_path: None,
+            credentials_file: None,
         };
         let uri = place.uri();
         let context = Context::open(&uri);
@@ -114,8 +129,20 @@ impl CloudLocation {
     /// The message for a task, with the credentials that the URL named.
     pub(crate) fn to_backend(&self) -> StorageBackend {
         StorageBackend {
-            backend: Some(self.backend.clone()),
+            backend: Some(self.reloaded().backend),
         }
+    }
+
+    /// The same place with the present content of its credentials file, unless that is being written.
+    fn reloaded(&self) -> Self {
+        let mut place = self.clone();
+        if let (Backend::Gcs(gcs), Some(file)) = (&mut place.backend, &self.credentials_file) {
+            match pitr_env::secret_file::read(file).and_then(pitr_format::text::decode) {
+                Ok(text) if text.trim_end().ends_with('}') => gcs.credentials_blob = text,
+                _ => {}
+            }
+        }
+        place
     }
 
     /// Scheme, bucket, prefix and endpoint.
@@ -156,6 +183,14 @@ impl CloudLocation {
             .await
     }
 
+    /// Returns whether the server can begin a listing at a name. `existing` is the name of any object.
+    #[cfg(feature = "cloud")]
+    pub async fn lists_from_name(&self, access: &CloudAccess, existing: &str) -> Result<bool> {
+        storage::CloudStorage::new(self, access)?
+            .lists_from_name(existing)
+            .await
+    }
+
     /// Fills in the region of a bucket in S3 whose URL names none: the one of the process, or else the one that the
     /// server tells. A task carries it, so that no process needs an environment for it.
     #[cfg(feature = "cloud")]
@@ -177,7 +212,7 @@ impl CloudLocation {
     /// whether the bucket exists shows at the first call.
     #[cfg(feature = "cloud")]
     pub(crate) fn open_with(&self, access: &CloudAccess) -> Result<SharedStorage> {
-        let opened = storage::CloudStorage::new(self, access)?;
+        let opened = storage::live::LiveStorage::open(self, Vec::new(), access)?;
         Ok(std::sync::Arc::new(opened))
     }
 

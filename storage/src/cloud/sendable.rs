@@ -5,6 +5,8 @@
 
 use http::Uri;
 use object_store::aws::AwsCredential;
+use object_store::azure::AzureCredential;
+use object_store::gcp::GcpCredential;
 
 type Checked<T> = Result<T, String>;
 
@@ -35,6 +37,43 @@ pub(super) fn aws_keys(
         secret_key: secret_key.trim().to_owned(),
         token: token.transpose()?.filter(|token| !token.is_empty()),
     })
+}
+
+/// Credentials that a service has issued.
+pub(super) trait Sendable: std::fmt::Debug + Send + Sync + 'static {
+    /// The parts that go into headers.
+    fn in_headers(&self) -> Vec<&String>;
+
+    fn check(&self) -> Checked<()> {
+        let is_valid = self
+            .in_headers()
+            .iter()
+            .all(|text| super::params::fits_header(text));
+        is_valid
+            .then_some(())
+            .ok_or_else(|| "they have a character that no HTTP header can carry".to_owned())
+    }
+}
+
+impl Sendable for AwsCredential {
+    fn in_headers(&self) -> Vec<&String> {
+        self.token.iter().chain([&self.key_id]).collect()
+    }
+}
+
+impl Sendable for GcpCredential {
+    fn in_headers(&self) -> Vec<&String> {
+        vec![&self.bearer]
+    }
+}
+
+impl Sendable for AzureCredential {
+    fn in_headers(&self) -> Vec<&String> {
+        match self {
+            Self::BearerToken(token) => vec![token],
+            _ => Vec::new(),
+        }
+    }
 }
 
 /// Fails unless requests can be sent to an address.

@@ -13,6 +13,7 @@
 
 mod conditions;
 mod lanes;
+pub(super) mod live;
 pub(super) mod transport;
 
 use std::io;
@@ -95,6 +96,12 @@ impl CloudStorage {
         let meta = self.clean(found.map_err(|e| context.object_store(&e)))?;
         // That is the version of an object that was written while versioning was off.
         Ok(meta.version.is_some_and(|version| version != "null"))
+    }
+
+    /// See [`CloudLocation::lists_from_name`].
+    pub(super) async fn lists_from_name(&self, existing: &str) -> Result<bool> {
+        let context = self.objects.context("list", existing);
+        self.clean(self.listing.lists_from_name(existing, context).await)
     }
 
     /// Passes an answer on without what its error must not show.

@@ -79,16 +79,13 @@ pub(crate) fn parse(
     };
     let place = read_place(rest, known, read)
         .map_err(|why| context.fail(StorageErrorKind::InvalidConfig, why))
-        .and_then(|(backend, ca_path)| {
-            let place = CloudLocation::from_backend(&backend)?;
-            Ok(CloudLocation { ca_path, ..place })
-        });
+        .and_then(|place| CloudLocation::from_backend(&place.backend).map(|_| place));
     Some(place)
 }
 
 type ReadBackend = fn(&str, &mut Options) -> Read<Backend>;
 
-fn read_place(rest: &str, known: &[&str], read: ReadBackend) -> Read<(Backend, Option<PathBuf>)> {
+fn read_place(rest: &str, known: &[&str], read: ReadBackend) -> Read<CloudLocation> {
     if rest.contains('#') {
         return Err("write '#' as %23".into());
     }
@@ -96,9 +93,18 @@ fn read_place(rest: &str, known: &[&str], read: ReadBackend) -> Read<(Backend, O
     // The place first: with a key in it, nothing behind it is worth a message.
     bucket_and_prefix(place)?;
     let mut options = Options::read(query, known)?;
-    let ca_path = options.text(CA_PATH);
-    let ca_path = (!ca_path.is_empty()).then(|| ca_path.into());
-    Ok((read(place, &mut options)?, ca_path))
+    let path = |name: &str| {
+        options
+            .0
+            .get(name)
+            .filter(|path| !path.is_empty())
+            .map(PathBuf::from)
+    };
+    Ok(CloudLocation {
+        ca_path: path(CA_PATH),
+        credentials_file: path("credentials-file"),
+        backend: read(place, &mut options)?,
+    })
 }
 
 fn bucket_and_prefix(place: &str) -> Read<(String, String)> {

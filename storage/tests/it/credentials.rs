@@ -231,7 +231,7 @@ async fn no_variable_ends_the_process() {
             &aws,
             settings([
                 ("AWS_CONTAINER_CREDENTIALS_FULL_URI", endpoint),
-                ("AWS_CONTAINER_AUTHORIZATION_TOKEN", "t"),
+                ("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE", token),
             ]),
         ),
         (
@@ -285,51 +285,18 @@ async fn no_answer_of_a_service_that_lends_credentials_ends_the_process() {
     for strange in STRANGE {
         let lent = format!("k{strange}");
         let keys = serde_json::json!({
-            "AccessKeyId": lent, "SecretAccessKey": lent, "Token": lent, "Expiration": lent,
-            "access_token": lent, "expires_in": u64::MAX,
+            "AccessKeyId": lent, "SecretAccessKey": lent, "Token": lent, "Expiration": "2099-01-01T00:00:00Z",
         });
         let service = Scripted::start(move |_| keys.to_string().into_response()).await;
         let endpoint = &*service.endpoint;
-        let agent = settings([("AWS_CONTAINER_CREDENTIALS_FULL_URI", endpoint)]);
+        let agent = settings([
+            ("AWS_CONTAINER_CREDENTIALS_FULL_URI", endpoint),
+            ("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE", "/dev/null"),
+        ]);
         let _ = write(
             &url("s3", &settings([("endpoint", endpoint)])),
             &access(&agent),
         )
         .await;
-        let login = serde_json::json!({
-            "type": "authorized_user", "client_id": lent, "client_secret": lent, "refresh_token": lent,
-            "token_uri": endpoint,
-        });
-        let mut google = access(&Settings::new());
-        google.gcs_credentials = Some(Secret::new(login.to_string()));
-        let _ = write(&url("gcs", &settings([("endpoint", endpoint)])), &google).await;
-    }
-}
-
-/// It is used if no profile is named, before the identity of the machine.
-#[tokio::test]
-async fn the_profile_default_signs_requests_if_the_environment_has_no_keys() {
-    let server = CloudServer::start(Dialect::S3).await;
-    let home = tempfile::tempdir().unwrap();
-    let folder = home.path().join(".aws");
-    std::fs::create_dir(&folder).unwrap();
-    let keys = format!(
-        "[default]\naws_access_key_id = {}\naws_secret_access_key = {}\n",
-        s3::KEY_ID,
-        s3::SECRET
-    );
-    std::fs::write(folder.join("credentials"), &keys).unwrap();
-    std::fs::write(folder.join("config"), "[default]\nregion = us-east-1\n").unwrap();
-    let place = url("s3", &settings([("endpoint", &server.endpoint)]));
-    let at_home = settings([("HOME", home.path().to_str().unwrap())]);
-    let found = access(&at_home);
-    assert_eq!(found.profile_region.as_deref(), Some("us-east-1"));
-    write(&place, &found).await.unwrap();
-
-    let other = home.path().join("other");
-    std::fs::rename(folder.join("credentials"), &other).unwrap();
-    for variable in ["AWS_SHARED_CREDENTIALS_FILE", "AWS_CONFIG_FILE"] {
-        let elsewhere = settings([(variable, other.to_str().unwrap())]);
-        write(&place, &access(&elsewhere)).await.unwrap();
     }
 }

@@ -3,10 +3,13 @@
 //! never asked.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
-use pitr_storage::cloud::{AwsIdentity, AzureIdentity, CloudAccess, GoogleIdentity, Token};
+use object_store::StaticCredentialProvider;
+use object_store::aws::AwsCredential;
+use pitr_storage::cloud::CloudAccess;
 use pitr_storage::{Location, SharedStorage, StorageError, StorageErrorKind};
 
 use crate::clouds::scripted::Scripted;
@@ -35,9 +38,9 @@ fn refusal(url: &str, variables: &[(&str, &str)]) -> String {
 /// The keys of the storage that tests use, as a role's.
 fn role_keys() -> Response {
     format!(
-        "<AssumeRoleResponse><Credentials><AccessKeyId>{}</AccessKeyId><SecretAccessKey>{}</SecretAccessKey>\
+        "<Response><AssumeRoleWithWebIdentityResult><Credentials><AccessKeyId>{}</AccessKeyId><SecretAccessKey>{}</SecretAccessKey>\
          <SessionToken>lent</SessionToken><Expiration>2099-01-01T00:00:00Z</Expiration></Credentials>\
-         </AssumeRoleResponse>",
+         </AssumeRoleWithWebIdentityResult></Response>",
         s3::KEY_ID,
         s3::SECRET
     )
@@ -72,13 +75,13 @@ async fn a_pod_with_a_web_identity_takes_its_role_and_not_that_of_the_machine() 
     assert_eq!(server.seen()[0].header("x-amz-security-token"), "lent");
     let asked = sts.seen();
     assert_eq!(asked.len(), 1, "once for many requests");
-    let form = form(&asked[0]);
-    assert_eq!(form["Action"], "AssumeRoleWithWebIdentity");
-    assert_eq!(form["WebIdentityToken"], "first");
-    assert_eq!(
-        (&*form["RoleArn"], &*form["RoleSessionName"]),
-        (ARN, "pod-1")
-    );
+    for (name, value) in [
+        ("WebIdentityToken", "first"),
+        ("RoleArn", ARN),
+        ("RoleSessionName", "pod-1"),
+    ] {
+        assert_eq!(asked[0].query(name).as_deref(), Some(value));
+    }
 }
 
 #[tokio::test]
@@ -213,33 +216,6 @@ async fn an_application_of_azure_proves_itself_with_a_secret_or_a_token() {
     }
 }
 
-#[tokio::test]
-async fn a_login_of_google_is_exchanged_for_tokens() {
-    let tokens =
-        Scripted::start(|_| "{\"access_token\": \"lent\", \"expires_in\": 3600}".into_response())
-            .await;
-    let storage = Scripted::start(|_| "x".into_response()).await;
-    let login = format!(
-        "{{\"type\": \"authorized_user\", \"client_id\": \"c\", \"client_secret\": \"s\", \
-         \"refresh_token\": \"r\", \"token_uri\": \"{}\"}}",
-        tokens.endpoint
-    );
-    let dir = tempfile::tempdir().unwrap();
-    let file = dir.path().join("application_default_credentials.json");
-    std::fs::write(&file, login).unwrap();
-    let (file, folder) = (file.to_str().unwrap(), dir.path().to_str().unwrap());
-    let url = format!("gcs://bucket/p?endpoint={}", storage.endpoint);
-    for (url, variables) in [
-        (url.clone(), vec![("GOOGLE_APPLICATION_CREDENTIALS", file)]),
-        (url.clone(), vec![("CLOUDSDK_CONFIG", folder)]),
-        (format!("{url}&credentials-file={file}"), vec![]),
-    ] {
-        let _ = open(&url, &variables).unwrap().put("a", "x".into()).await;
-        assert_eq!(form(&tokens.seen()[0])["refresh_token"], "r");
-        assert_eq!(storage.seen()[0].header("authorization"), "Bearer lent");
-    }
-}
-
 #[test]
 fn credentials_of_google_that_cannot_be_used_are_refused_by_name() {
     let dir = tempfile::tempdir().unwrap();
@@ -247,11 +223,8 @@ fn credentials_of_google_that_cannot_be_used_are_refused_by_name() {
     let path = file.to_str().unwrap();
     let variables = [("GOOGLE_APPLICATION_CREDENTIALS", path)];
     assert!(refusal("gcs://bucket", &variables).contains(path));
-    for kind in ["external_account", "impersonated_service_account"] {
-        std::fs::write(&file, format!("{{\"type\": \"{kind}\"}}")).unwrap();
-        let why = refusal("gcs://bucket", &variables);
-        assert!(why.contains(kind) && why.contains("not supported"), "{why}");
-    }
+    std::fs::write(&file, r#"{"type": "authorized_user"}"#).unwrap();
+    assert!(refusal("gcs://bucket", &variables).contains("supports only"));
 }
 
 #[test]
@@ -266,7 +239,6 @@ fn a_set_of_variables_that_is_incomplete_is_an_error_that_names_what_is_missing(
             vec!["AWS_CONTAINER_AUTHORIZATION_TOKEN"],
             "AWS_CONTAINER_CREDENTIALS_FULL_URI",
         ),
-        (vec!["AWS_PROFILE"], "AWS_SHARED_CREDENTIALS_FILE"),
         (
             vec!["AZURE_CLIENT_SECRET"],
             "AZURE_CLIENT_ID and AZURE_TENANT_ID",
@@ -297,24 +269,9 @@ fn a_set_of_variables_that_is_incomplete_is_an_error_that_names_what_is_missing(
     }
 }
 
+/// Opening a storage sends nothing.
 #[test]
 fn tokens_go_to_the_agents_of_containers_only() {
-    let identity = |variables: &[(&str, &str)]| access(variables).aws;
-    let relative = (
-        "AWS_CONTAINER_CREDENTIALS_RELATIVE_URI",
-        "/v2/credentials/1",
-    );
-    let token = ("AWS_CONTAINER_AUTHORIZATION_TOKEN", "t");
-    match identity(&[relative, token]) {
-        AwsIdentity::Container {
-            url,
-            token: Some(Token::Text(token)),
-        } => assert_eq!(
-            (&*url, token.reveal()),
-            ("http://169.254.170.2/v2/credentials/1", "t")
-        ),
-        other => panic!("{other:?}"),
-    }
     for (url, allowed) in [
         ("http://169.254.170.23/v1/credentials", true),
         ("http://[fd00:ec2::23]/v1/credentials", true),
@@ -323,24 +280,74 @@ fn tokens_go_to_the_agents_of_containers_only() {
         ("http://agent.example/", false),
         ("ftp://localhost/", false),
     ] {
-        let found = identity(&[("AWS_CONTAINER_CREDENTIALS_FULL_URI", url)]);
-        let is_container = matches!(found, AwsIdentity::Container { .. });
-        assert_eq!(is_container, allowed, "{url}: {found:?}");
+        let variables = [
+            ("AWS_CONTAINER_CREDENTIALS_FULL_URI", url),
+            ("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE", "token"),
+        ];
+        assert_eq!(open("s3://bucket", &variables).is_ok(), allowed, "{url}");
     }
 }
 
-/// Only who has nothing of his own is the machine; nothing is asked here.
 #[test]
-fn the_machine_is_asked_only_by_processes_without_an_identity() {
-    let nobody = access(&[]);
-    assert!(matches!(nobody.aws, AwsIdentity::Machine));
-    assert!(matches!(nobody.google, GoogleIdentity::Machine));
-    match access(&[("AZURE_CLIENT_ID", "one-of-several")]).azure {
-        AzureIdentity::Machine { client_id, .. } => {
-            assert_eq!(client_id.as_deref(), Some("one-of-several"));
-        }
-        other => panic!("{other:?}"),
-    }
+fn the_machine_is_not_asked_if_that_is_disabled_or_a_profile_is_named() {
     let why = refusal("s3://bucket", &[("AWS_EC2_METADATA_DISABLED", "true")]);
     assert!(why.contains("there are no credentials"), "{why}");
+    let why = refusal("s3://bucket", &[("AWS_PROFILE", "backup")]);
+    assert!(why.contains("does not read AWS profiles"), "{why}");
+}
+
+#[tokio::test]
+async fn the_provider_of_an_embedder_replaces_the_environment() {
+    let server = CloudServer::start(Dialect::S3).await;
+    let mut access = access(&[
+        ("AWS_ACCESS_KEY_ID", "other"),
+        ("AWS_SECRET_ACCESS_KEY", "other"),
+    ]);
+    access.providers.aws = Some(Arc::new(StaticCredentialProvider::new(AwsCredential {
+        key_id: s3::KEY_ID.to_owned(),
+        secret_key: s3::SECRET.to_owned(),
+        token: None,
+    })));
+    let place = Location::parse(&format!("s3://bucket/p?endpoint={}", server.endpoint)).unwrap();
+    access
+        .open(&place)
+        .unwrap()
+        .put("a", "x".into())
+        .await
+        .unwrap();
+}
+
+#[tokio::test]
+async fn revoked_keys_of_a_task_give_way_to_those_of_the_process_but_those_of_a_url_do_not() {
+    let server = CloudServer::start(Dialect::S3).await;
+    let working = Location::parse(&server.url("p", "")).unwrap();
+    let revoked = Location::parse(&server.url("p", "").replace("top+secret", "revoked")).unwrap();
+    let task = revoked.to_backend().unwrap();
+    let nothing = access(&[("AWS_EC2_METADATA_DISABLED", "true")]);
+    let in_url = nothing.clone().with_credentials_of(Some(&working));
+    let in_environment = access(&[
+        ("AWS_ACCESS_KEY_ID", s3::KEY_ID),
+        ("AWS_SECRET_ACCESS_KEY", s3::SECRET),
+    ]);
+    for access in [in_url, in_environment] {
+        let storage = access.open_storage_of_task(&task).unwrap();
+        storage.put("a", "x".into()).await.unwrap();
+        server.requests();
+        storage.get("a").await.unwrap();
+        assert_eq!(server.requests(), 1);
+
+        assert!(access.with_working_keys(task.clone()).await == working.to_backend().unwrap());
+        assert!(access.open(&revoked).unwrap().get("a").await.is_err());
+    }
+
+    let error = nothing
+        .open_storage_of_task(&task)
+        .unwrap()
+        .get("a")
+        .await
+        .unwrap_err();
+    assert!(
+        error.detail.starts_with("SignatureDoesNotMatch (HTTP 403)"),
+        "{error}"
+    );
 }

@@ -81,7 +81,7 @@ async fn names_may_come_in_any_order() {
 
 #[tokio::test]
 async fn the_end_of_an_archive_is_listed_without_its_begin() {
-    for dialect in WITH_TWO_SIGNS {
+    for dialect in DIALECTS {
         let (server, storage) = with_objects(dialect, Pages::Orderly).await;
         let listed = storage.list_after("v1/", "v1/a/x.log", usize::MAX).await;
         let listed = listed.unwrap().into_iter().map(|o| o.object.path);

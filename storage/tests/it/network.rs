@@ -7,7 +7,7 @@ use axum::http::{StatusCode, header};
 use axum::response::IntoResponse;
 use pitr_storage::cloud::CloudAccess;
 use pitr_storage::{Location, SharedStorage};
-use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
+use rcgen::{BasicConstraints, Certificate, CertificateParams, DnType, IsCa, Issuer, KeyPair};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
@@ -98,36 +98,40 @@ impl Authority {
         }
     }
 
-    /// A storage with TLS that knows no object. Returns its port.
     async fn serve(&self) -> u16 {
         let key = KeyPair::generate().unwrap();
         let params = CertificateParams::new(vec!["localhost".to_owned()]).unwrap();
         let certificate = params.signed_by(&key, &self.issuer).unwrap();
-        let private = PrivateKeyDer::try_from(key.serialize_der()).unwrap();
-        let config = ServerConfig::builder_with_provider(Arc::new(
-            tokio_rustls::rustls::crypto::aws_lc_rs::default_provider(),
-        ));
-        let config = config.with_safe_default_protocol_versions().unwrap();
-        let config = config.with_no_client_auth();
-        let config = config.with_single_cert(vec![certificate.der().clone()], private);
-        let acceptor = TlsAcceptor::from(Arc::new(config.unwrap()));
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let port = listener.local_addr().unwrap().port();
-        tokio::spawn(async move {
-            while let Ok((stream, _)) = listener.accept().await {
-                // Clients that do not trust it leave.
-                let Ok(mut stream) = acceptor.accept(stream).await else {
-                    continue;
-                };
-                let _ = stream.read(&mut [0; 4096]).await;
-                let answer =
-                    b"HTTP/1.1 404 Not Found\r\ncontent-length: 0\r\nconnection: close\r\n\r\n";
-                let _ = stream.write_all(answer).await;
-                let _ = stream.shutdown().await;
-            }
-        });
-        port
+        serve(&certificate, &key).await
     }
+}
+
+/// A storage with TLS that knows no object. Returns its port.
+async fn serve(certificate: &Certificate, key: &KeyPair) -> u16 {
+    let private = PrivateKeyDer::try_from(key.serialize_der()).unwrap();
+    let config = ServerConfig::builder_with_provider(Arc::new(
+        tokio_rustls::rustls::crypto::aws_lc_rs::default_provider(),
+    ));
+    let config = config.with_safe_default_protocol_versions().unwrap();
+    let config = config.with_no_client_auth();
+    let config = config.with_single_cert(vec![certificate.der().clone()], private);
+    let acceptor = TlsAcceptor::from(Arc::new(config.unwrap()));
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let port = listener.local_addr().unwrap().port();
+    tokio::spawn(async move {
+        while let Ok((stream, _)) = listener.accept().await {
+            // Clients that do not trust it leave.
+            let Ok(mut stream) = acceptor.accept(stream).await else {
+                continue;
+            };
+            let _ = stream.read(&mut [0; 4096]).await;
+            let answer =
+                b"HTTP/1.1 404 Not Found\r\ncontent-length: 0\r\nconnection: close\r\n\r\n";
+            let _ = stream.write_all(answer).await;
+            let _ = stream.shutdown().await;
+        }
+    });
+    port
 }
 
 fn url(port: u16, more: &str) -> String {
@@ -172,4 +176,47 @@ async fn an_authority_that_is_replaced_is_trusted_without_a_restart() {
     assert!(text.contains(file.to_str().unwrap()), "{text}");
     std::fs::write(&file, format!("{}{}", old.pem, new.pem)).unwrap();
     assert_eq!(storage.head("a").await.unwrap(), None);
+}
+
+/// As `openssl req -x509` makes them: marked as an authority, and often with the host only in the subject.
+#[tokio::test]
+async fn a_self_signed_certificate_is_trusted_for_its_own_name_while_it_is_valid() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("ca.pem");
+    for (common_name, other_name, last_year, is_trusted) in [
+        ("localhost", None, 2999, true),
+        ("minio", Some("localhost"), 2999, true),
+        ("minio", None, 2999, false),
+        ("localhost", Some("minio"), 2999, false),
+        ("localhost", None, 2001, false),
+    ] {
+        let mut params =
+            CertificateParams::new(Vec::from_iter(other_name.map(str::to_owned))).unwrap();
+        params
+            .distinguished_name
+            .push(DnType::CommonName, common_name);
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        params.not_after = rcgen::date_time_ymd(last_year, 1, 1);
+        let key = KeyPair::generate().unwrap();
+        let certificate = params.self_signed(&key).unwrap();
+        let url = url(serve(&certificate, &key).await, "");
+
+        // Another certificate with the same names.
+        let other = params.self_signed(&KeyPair::generate().unwrap()).unwrap();
+        std::fs::write(&file, other.pem()).unwrap();
+        let storage = open(&url, &[], Some(&file));
+        let text = storage.head("a").await.unwrap_err().to_string();
+        assert!(
+            text.contains("the certificate of localhost") && !text.contains("CaUsed"),
+            "{text}"
+        );
+
+        std::fs::write(&file, certificate.pem()).unwrap();
+        let result = storage.head("a").await;
+        assert_eq!(
+            result.is_ok(),
+            is_trusted,
+            "{common_name} {other_name:?} {last_year}: {result:?}"
+        );
+    }
 }

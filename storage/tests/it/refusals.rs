@@ -65,7 +65,7 @@ async fn keys_of_the_environment_that_have_ended_are_not_said_to_be_the_urls() {
     options.s3_secret_access_key = secret("canary42");
     let storage = options.open(&Location::parse(&url).unwrap()).unwrap();
     let text = storage.head("a").await.unwrap_err().to_string();
-    assert!(text.contains("environment of this process"), "{text}");
+    assert!(text.contains("credentials of this process"), "{text}");
 }
 
 #[tokio::test]

@@ -344,6 +344,7 @@ impl ModelStorage {
     fn error(&self, kind: StorageErrorKind, action: &'static str, path: &str) -> StorageError {
         StorageError {
             kind,
+            cause: pitr_storage::Cause::Other,
             action,
             path: path.to_owned(),
             uri: self.uri(),

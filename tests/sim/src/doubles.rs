@@ -28,6 +28,7 @@ impl SimStorage {
         let reply = self.0.call(request).await;
         let fail = |kind, detail: &str| StorageError {
             kind,
+            cause: pitr_storage::Cause::Other,
             action,
             path: path.to_owned(),
             uri: URI.to_owned(),
@@ -57,6 +58,7 @@ impl SimStorage {
         let path_of = path.to_owned();
         let data = data.collect().map_err(|error| StorageError {
             kind: StorageErrorKind::Transient,
+            cause: pitr_storage::Cause::Other,
             action: "write",
             path: path_of.clone(),
             uri: URI.to_owned(),

@@ -21,12 +21,12 @@ const META_BYTES_PER_SECOND: u64 = 16 << 10;
 /// A log without a retention period is budgeted like one that retains this much, until it is older.
 const ASSUMED_RETENTION_SECONDS: u64 = 14 * 24 * 3600;
 
-/// Returns how many metas a storage should retain at most.
-pub fn meta_budget(uri: &str) -> u64 {
-    // Directories and Azure read all names for each partial listing.
+/// Returns how many metas a storage should retain at most. `lists_from_name`: whether a probe has shown that for a server of Azure.
+pub fn meta_budget(uri: &str, lists_from_name: bool) -> u64 {
+    // Directories and older servers of Azure read all names for each partial listing.
     match uri.split_once("://") {
-        Some(("s3" | "gcs" | "gs", _)) => 1_500_000,
-        Some(("azure" | "azblob", _)) => 20_000,
+        Some(("azure" | "azblob", _)) if !lists_from_name => 20_000,
+        Some(("s3" | "gcs" | "gs" | "azure" | "azblob", _)) => 1_500_000,
         _ => 250_000,
     }
 }
@@ -238,7 +238,7 @@ mod tests {
 
     fn log(uri: &str, days: Option<u64>) -> RetainedLog {
         RetainedLog {
-            budget: meta_budget(uri),
+            budget: meta_budget(uri, false),
             seconds: days.map(|days| days * 24 * 3600),
         }
     }
@@ -301,7 +301,7 @@ mod tests {
             };
             let requested = (0..365).map(on_day).filter(|(_, requested, _)| *requested);
             let metas: u64 = requested.map(|(seconds, ..)| stores * DAY / seconds).sum();
-            assert!(metas < meta_budget(uri) * 3 / 2, "{uri}: {metas}");
+            assert!(metas < meta_budget(uri, false) * 3 / 2, "{uri}: {metas}");
             assert!(on_day(16).1, "an audit may delay retention");
             assert_eq!(on_day(365), (180, false, FlushLimit::OldLog));
         }

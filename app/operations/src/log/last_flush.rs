@@ -7,7 +7,7 @@ use pitr_cluster::tasks::Task;
 use pitr_failure::{Code, Failure, advice, command};
 use pitr_format::Ts;
 use pitr_foundation::cluster::Cluster;
-use pitr_foundation::storage::open_task;
+use pitr_foundation::storage::open_archive_of;
 use pitr_storage::SharedStorage;
 use pitr_storage::cloud::CloudAccess;
 use pitr_timeline::Timeline;
@@ -34,7 +34,7 @@ pub async fn run(
 ) -> Result<Flushed, Failure> {
     let deadline = Instant::now() + limit;
     let at = cluster.now().await?.min(task.end_ts());
-    let storage = open_task(&task.info, clouds)?;
+    let storage = open_archive_of(&task.info, clouds)?;
     let end = flush::reach(cluster, &storage, at, limit).await?;
     let is_searched = Box::pin(record_hidden_commits(cluster, task, &storage, deadline)).await?;
 

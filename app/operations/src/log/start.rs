@@ -155,6 +155,7 @@ impl Destination {
         if request.sends_credentials {
             send_credentials(&request.clouds, &mut backend)?;
         }
+        let backend = pitr_storage::cloud::without_login(backend);
         refuse_archive_tiers(&backend)?;
         Ok(Destination {
             backend,
@@ -182,6 +183,7 @@ impl Destination {
 
 /// Adds the keys of this process to a storage that is described to the TiKVs.
 pub fn send_credentials(clouds: &CloudAccess, storage: &mut StorageBackend) -> Result<(), Failure> {
+    pitr_foundation::storage::require_keys_to_send(clouds, storage)?;
     clouds.lend_keys(storage).map_err(|error| {
         let what = format!("the file with the storage's credentials cannot be read: {error}");
         Failure::new(Code::BadStorageUrl, what).effect("nothing was changed")

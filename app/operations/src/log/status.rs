@@ -439,7 +439,7 @@ async fn describe(
     } = StateInPd::read(cluster, &task, safe_point).await?;
     let central = cluster.tasks.global_checkpoint(&task.name).await?;
     let has_keys = holds_keys(cluster, &task.ranges, now).await;
-    let opened = storage::open_task(&task.info, clouds);
+    let opened = storage::open_archive_of(&task.info, clouds);
     let (hazards, looked, raw_keys) = tokio::join!(
         hazards_of(cluster, &task),
         ArchiveReading::read(opened.clone(), ARCHIVE_TIMEOUT),

@@ -7,15 +7,20 @@
 //! | an object can be deleted | retention | [`DELETABLE_OBJECTS`] |
 //! | reads and listings show a write or a deletion at once | claims, locks, and the proof that a log is complete | [`CONSISTENT_STORAGE`] |
 //! | a read returns a range of bytes | slices and snapshot blocks | [`CONSISTENT_STORAGE`] |
-//! | an object can be uploaded in parts | large log files | [`CONSISTENT_STORAGE`] |
+//! | an object can be uploaded in parts, and a request can be as large as our largest | large log files | [`CONSISTENT_STORAGE`] |
 //!
 //! The storage client has a substitute for two more: the replacement of an unchanged object, and a listing that begins after a name.
+
+use std::time::Duration;
 
 use bytes::Bytes;
 use pitr_archive::inspect::SPEED_TEST_PREFIX;
 use pitr_failure::{Code, Failure};
 use pitr_format::object_name::LOCK_PROBE;
-use pitr_storage::{Payload, SharedStorage, StorageError, StorageErrorKind, if_exists};
+use pitr_storage::{
+    Cause, Location, MAX_BUFFERED, Payload, SharedStorage, StorageError, StorageErrorKind,
+    if_exists,
+};
 use uuid::Uuid;
 
 use super::{
@@ -27,6 +32,9 @@ const TEXT: &str = "tikv-pitr wrote this object to test the storage. It can be d
 /// Another process may delete the probe between two writes, so one refusal proves more than a write that succeeds.
 const CONDITIONAL_WRITES: usize = 4;
 
+/// A proxy refuses a request by its declared length, long before a slow line has carried it.
+const LARGE_WRITE_TIMEOUT: Duration = Duration::from_secs(10);
+
 /// A requirement, and whether the storage meets it.
 pub type Outcome = (&'static Requirement, Result<(), Failure>);
 
@@ -34,7 +42,7 @@ pub type Outcome = (&'static Requirement, Result<(), Failure>);
 pub async fn probe(storage: &SharedStorage) -> Result<Vec<Outcome>, StorageError> {
     let exclusion = probe_exclusion(storage).await?;
     let replacement = probe_replacement(storage).await?;
-    let deletion = probe_deletion(storage).await;
+    let deletion = probe_deletion(storage).await?;
     if replacement.is_err() {
         // The other results would only distract from the cause.
         return Ok(vec![(&REPLACEABLE_OBJECTS, replacement)]);
@@ -95,16 +103,26 @@ async fn probe_replacement(storage: &SharedStorage) -> Result<Result<(), Failure
     Ok(Ok(()))
 }
 
-async fn probe_deletion(storage: &SharedStorage) -> Result<(), Failure> {
-    storage.delete(LOCK_PROBE).await.map_err(|error| {
-        tracing::debug!(%error, "cannot delete {LOCK_PROBE}");
-        let action = "allow deleting objects under the prefix: `--retention`, `log truncate` and `release` fail without that, so the archive \
-                      keeps growing";
-        Failure::new(Code::StorageDenied, "nothing can be deleted in the storage")
-            .at(storage.uri())
-            .effect("the log can be written, but nothing expires")
-            .action(action)
-    })
+async fn probe_deletion(storage: &SharedStorage) -> Result<Result<(), Failure>, StorageError> {
+    let error = match storage.delete(LOCK_PROBE).await {
+        // Throttling is no missing permission.
+        Err(error)
+            if error.kind != StorageErrorKind::Transient || has_status(&error, &[400, 405]) =>
+        {
+            error
+        }
+        deleted => return deleted.map(Ok),
+    };
+    tracing::debug!(%error, "cannot delete {LOCK_PROBE}");
+    let action = "allow deleting objects under the prefix: `--retention`, `log truncate` and `release` fail without that, so the archive \
+                  keeps growing";
+    Ok(Err(Failure::new(
+        Code::StorageDenied,
+        "nothing can be deleted in the storage",
+    )
+    .at(storage.uri())
+    .effect("the log can be written, but nothing expires")
+    .action(action)))
 }
 
 /// A behavior that the storage lacks, with the error that showed it.
@@ -169,6 +187,12 @@ impl<'a> ProbeObject<'a> {
         expect(is_exact, "a range of bytes cannot be read")?;
         let parts = self.write_and_read(Payload::in_parts).await;
         expect(parts, "multipart uploads do not work")?;
+        if matches!(Location::parse(&storage.uri()), Ok(Location::Cloud(_))) {
+            expect(
+                self.write_largest().await,
+                "a request of 16 MiB fails, but small ones succeed",
+            )?;
+        }
 
         if !self.can_delete {
             return Ok(());
@@ -188,6 +212,18 @@ impl<'a> ProbeObject<'a> {
         Ok(if_exists(self.storage.get(&self.path).await)? == Some(content))
     }
 
+    async fn write_largest(&self) -> Result<bool, StorageError> {
+        let zeros = Bytes::from(vec![0; MAX_BUFFERED as usize]);
+        let write = self.storage.put(&self.path, zeros.into());
+        tokio::time::timeout(LARGE_WRITE_TIMEOUT, write)
+            .await
+            .unwrap_or(Ok(()))?;
+        if !self.can_delete {
+            self.storage.put(&self.path, TEXT.into()).await?;
+        }
+        Ok(true)
+    }
+
     async fn is_listed(&self) -> Result<bool, StorageError> {
         let listed = self.storage.list(&self.path).await?;
         Ok(listed.iter().any(|object| object.path == self.path))
@@ -202,8 +238,7 @@ fn shows_defect(error: &StorageError) -> bool {
 }
 
 fn has_status(error: &StorageError, statuses: &[u16]) -> bool {
-    let is_named = |status| error.detail.contains(&format!("status code: {status}"));
-    statuses.iter().any(is_named)
+    matches!(error.cause, Cause::Http(status) if statuses.contains(&status))
 }
 
 #[cfg(test)]

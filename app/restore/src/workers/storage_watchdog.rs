@@ -118,6 +118,7 @@ mod tests {
     async fn timeouts_add_up_but_slow_responses_and_idle_time_do_not() {
         let timeout = || StorageError {
             kind: StorageErrorKind::Transient,
+            cause: pitr_storage::Cause::Other,
             action: "read",
             path: "1.log".to_owned(),
             uri: String::new(),

@@ -25,9 +25,11 @@ use pitr_proto::backup::storage_backend::Backend;
 pub(super) use self::azure::AzureContainer;
 pub(super) use self::google::GoogleBucket;
 pub(super) use self::s3::S3Bucket;
+use super::response::{ErrorResponse, shorten};
 use super::storage::scrubbed;
 use super::{CloudAccess, CloudLocation, Secret, connect};
 use crate::Result;
+use crate::error::with_causes;
 use crate::error::{Context, StorageErrorKind};
 
 /// Attempts of one request.
@@ -329,7 +331,7 @@ impl ObjectHistory {
         let signed = self.service.sign(call).await;
         let request = signed.map_err(|error| context.object_store(&error))?;
         let failed = |error: object_store::client::HttpError| {
-            context.fail(StorageErrorKind::Transient, error)
+            context.fail(StorageErrorKind::Transient, shorten(&with_causes(&error)))
         };
         let answer = self.client.execute(request).await.map_err(failed)?;
         let status = answer.status();
@@ -346,7 +348,7 @@ impl ObjectHistory {
             429 | 500..=599 => StorageErrorKind::Transient,
             _ => StorageErrorKind::InvalidConfig,
         };
-        Err(context.fail(kind, format!("{status}: {text}")))
+        Err(context.response(ErrorResponse::new(Some(status), &text), Some(kind)))
     }
 
     fn context<'a>(&'a self, path: &'a str) -> Context<'a> {

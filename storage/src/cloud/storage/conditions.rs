@@ -15,7 +15,7 @@ use pitr_format::object_name::{BACKUP_LOCK, BACKUP_META, LOCK_PROBE};
 
 use super::CloudStorage;
 use super::transport::ForbidOverwrite;
-use crate::error::{StorageErrorKind, UNCONDITIONAL};
+use crate::error::{Cause, StorageErrorKind};
 use crate::single_writer::requires_consent;
 use crate::{Payload, Result, StorageError, if_exists};
 
@@ -77,7 +77,11 @@ impl CloudStorage {
     async fn create_unconditionally(&self, path: &str, data: &Payload) -> Result<()> {
         let context = self.objects.context("write", path);
         if path == LOCK_PROBE || !self.allows_unconditional_writes().await? {
-            return Err(context.fail(StorageErrorKind::InvalidConfig, UNCONDITIONAL));
+            let detail = "the storage rejects conditional writes, as Alibaba OSS does in a bucket with versioning";
+            return Err(StorageError {
+                cause: Cause::Unconditional,
+                ..context.fail(StorageErrorKind::InvalidConfig, detail)
+            });
         }
         if self.objects.head(path).await?.is_some() {
             return Err(context.fail(StorageErrorKind::AlreadyExists, "it was not replaced"));

@@ -15,7 +15,7 @@ use bytes::Bytes;
 use http_body::{Body, Frame, SizeHint};
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse,
-    HttpResponseBody, HttpService, ReqwestConnector,
+    HttpResponseBody, HttpService,
 };
 use object_store::{ClientConfigKey, ClientOptions, HeaderValue};
 use tokio::time::{Instant, Sleep, sleep, timeout};
@@ -25,7 +25,7 @@ pub(super) const LARGE: u64 = 64 << 10;
 /// So much more than the usual time a large request may get.
 const MOST_PATIENT: u32 = 5;
 
-/// Cloudflare R2 and Google allow one write a second to each name. Without this, all retries can fall into that second.
+/// Cloudflare R2 and Google allow one write or deletion a second to each name. Without this, all retries can fall into that second.
 const THROTTLED_WRITE_PAUSE: Duration = Duration::from_millis(300);
 
 type Answer = Result<HttpResponse, HttpError>;
@@ -35,15 +35,18 @@ type Answer = Result<HttpResponse, HttpError>;
 pub(super) struct ForbidOverwrite;
 
 /// Makes a client.
-pub(in crate::cloud) fn connect(options: &ClientOptions) -> object_store::Result<HttpClient> {
+pub(in crate::cloud) fn connect(
+    base: &dyn HttpConnector,
+    options: &ClientOptions,
+) -> object_store::Result<HttpClient> {
     let patience = options.get_config_value(&ClientConfigKey::Timeout);
     let patience = patience.and_then(|text| humantime::parse_duration(&text).ok());
     let Some(patience) = patience else {
-        return ReqwestConnector::default().connect(options);
+        return base.connect(options);
     };
     let options = options.clone().with_timeout_disabled();
     Ok(HttpClient::new(Client {
-        inner: ReqwestConnector::default().connect(&options)?,
+        inner: base.connect(&options)?,
         patience,
         for_large: Mutex::new(patience),
     }))
@@ -67,7 +70,7 @@ impl HttpService for Client {
                 request.headers_mut().insert(name, forbidden);
             }
         }
-        let is_write = matches!(request.method().as_str(), "PUT" | "POST");
+        let is_write = matches!(request.method().as_str(), "PUT" | "POST" | "DELETE");
         let answer = self.answer(request).await?;
         match answer.status().as_u16() {
             501 => Err(not_implemented(answer).await),
@@ -121,7 +124,7 @@ fn silence(patience: Duration) -> HttpError {
     HttpError::new_boxed(HttpErrorKind::Timeout, why.into())
 }
 
-/// As `object_store` words it, so that [`crate::error`] reads one form.
+/// As `object_store` words it, so that [`crate::cloud::response`] reads one form.
 async fn not_implemented(answer: HttpResponse) -> HttpError {
     let status = answer.status();
     let text = answer.into_body().bytes().await.unwrap_or_default();

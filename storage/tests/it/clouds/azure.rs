@@ -124,7 +124,13 @@ fn block_list(model: &mut Model, asked: &Asked, key: &str) -> Result<Response, R
 
 fn list(model: &Model, asked: &Asked) -> Response {
     let prefix = asked.query("prefix").unwrap_or_default();
-    let marker = asked.query("marker").unwrap_or_default();
+    let skipped = asked
+        .query("startFrom")
+        .and_then(|first| model.objects.range(..first).next_back());
+    let marker = asked
+        .query("marker")
+        .or(skipped.map(|(key, _)| key.clone()))
+        .unwrap_or_default();
     let (page, next) = model.page(&prefix, &marker);
     let mut xml = String::from("<?xml version=\"1.0\"?><EnumerationResults><Blobs>");
     for (key, size, tag) in page {

@@ -172,6 +172,7 @@ impl SimArchive {
     fn lost(&self, path: &str) -> StorageError {
         StorageError {
             kind: StorageErrorKind::Transient,
+            cause: pitr_storage::Cause::Other,
             action: "reach",
             path: path.to_owned(),
             uri: self.uri(),

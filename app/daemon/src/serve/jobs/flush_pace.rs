@@ -137,17 +137,25 @@ async fn read_facts(
     let snapshot_seconds = cadence
         .max_snapshot_seconds
         .unwrap_or(cadence.snapshot_seconds);
-    let retained = |uri: &str, period: Option<u64>| RetainedLog {
-        budget: meta_budget(uri),
+    let retained = |budget: u64, period: Option<u64>| RetainedLog {
+        budget,
         seconds: period.map(|period| period.saturating_add(snapshot_seconds)),
     };
-    let mut logs = vec![retained(&storage.uri(), merged.retention_seconds)];
-    logs.extend(
-        merged
-            .copy
-            .iter()
-            .map(|url| retained(url, merged.copy_retention_seconds)),
-    );
+    let config = &host.runner.config;
+    let lists_from_name = storage::task_lists_from_name(&host.task.info, &config.storage).await;
+    let mut logs = vec![retained(
+        meta_budget(&storage.uri(), lists_from_name),
+        merged.retention_seconds,
+    )];
+    if let Some(uri) = &merged.copy {
+        // Another process may be the only one that has the credentials of the copy.
+        let place = config.copy.url.as_ref().and_then(|url| url.location().ok());
+        let lists_from_name = storage::lists_from_name(place, &storage::copy_environment()).await;
+        logs.push(retained(
+            meta_budget(uri, lists_from_name),
+            merged.copy_retention_seconds,
+        ));
+    }
 
     let (mut meta_bytes, mut may_limit_versions) = (0, false);
     if !matches!(setting, Setting::Fixed(_)) {
@@ -157,9 +165,8 @@ async fn read_facts(
             metas.iter().map(|meta| meta.object.size).sum::<u64>() / metas.len().max(1) as u64;
         // An idle TiKV writes no meta, but each of its rounds is sealed in the catalog.
         let recent = metas.last().map_or(CURRENT, |meta| &meta.object.path);
-        let config = &host.runner.config.storage;
         // An error must not leave the log without a pace, and the slower one is safe in any bucket.
-        may_limit_versions = storage::may_limit_versions(&host.task.info, config, recent)
+        may_limit_versions = storage::may_limit_versions(&host.task.info, &config.storage, recent)
             .await
             .unwrap_or_else(|error| {
                 tracing::warn!(task = host.task.name, %error, "cannot check whether the bucket is versioned; assuming that it is");

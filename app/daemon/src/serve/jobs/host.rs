@@ -100,7 +100,9 @@ impl SourceCluster for TaskHost {
         let clouds =
             storage::pooled_environment(&self.runner.config.storage, &self.runner.connections);
         let request = Request {
-            storage: clouds.complete(self.task.info.storage.clone().unwrap_or_default()),
+            storage: clouds
+                .with_working_keys(self.task.info.storage.clone().unwrap_or_default())
+                .await,
             clouds,
             ranges: self.task.ranges.clone(),
             at: None,

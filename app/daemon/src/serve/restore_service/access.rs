@@ -12,7 +12,7 @@ use pitr_format::place::overlap;
 use pitr_proto::backup::StorageBackend;
 use pitr_proto::backup::storage_backend::Backend;
 use pitr_proto::encryptionpb::master_key;
-use pitr_storage::cloud::{AwsIdentity, AzureIdentity, CloudAccess, GoogleIdentity};
+use pitr_storage::cloud::CloudAccess;
 use pitr_storage::{Location, SharedStorage};
 
 use super::confined::{ConfinedDirectory, is_below};
@@ -197,15 +197,9 @@ fn is_set(text: &str) -> bool {
 }
 
 fn without_identity(own: &CloudAccess) -> CloudAccess {
-    let reason = || {
-        "the worker does not use its own identity for an endpoint that a request names".to_owned()
-    };
-    let mut access = CloudAccess::default();
-    access.aws = AwsIdentity::Unusable(reason());
-    access.azure = AzureIdentity::Unusable(reason());
-    access.google = GoogleIdentity::Unusable(reason());
-    access.network = own.network.clone();
-    access
+    own.without_identity(
+        "the worker does not use its own identity for an endpoint that a request names",
+    )
 }
 
 fn denied(what: &str, object: String) -> Failure {

@@ -73,6 +73,7 @@ impl ConfinedDirectory {
     fn denied(&self, action: &'static str, name: &str, detail: &str) -> StorageError {
         StorageError {
             kind: StorageErrorKind::PermissionDenied,
+            cause: pitr_storage::Cause::Other,
             action,
             path: name.to_owned(),
             uri: self.uri(),

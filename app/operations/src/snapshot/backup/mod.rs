@@ -39,7 +39,7 @@ use pitr_foundation::storage::if_exists;
 use pitr_foundation::{tikv_version, time};
 use pitr_proto::backup::storage_backend::Backend;
 use pitr_proto::backup::{BackupRequest, CompressionType, File, StorageBackend};
-use pitr_storage::cloud::{CloudAccess, with_write_checksums};
+use pitr_storage::cloud::{CloudAccess, with_write_checksums, without_login};
 use pitr_storage::{Location, ObjectInfo, SharedStorage, StorageErrorKind};
 use pitr_timeline::snapshot_head::{Head, wanted};
 use pitr_timeline::{catalog, lineage, snapshot_folders};
@@ -512,7 +512,9 @@ impl Taking<'_> {
             cluster_id: self.cluster.pd.cluster_id(),
             end_version: self.ts.get(),
             concurrency: 1,
-            storage_backend: Some(with_write_checksums(self.request.storage.clone())),
+            storage_backend: Some(with_write_checksums(without_login(
+                self.request.storage.clone(),
+            ))),
             compression_type: CompressionType::Zstd as i32,
             cipher_info: self.key.map(DataKey::info),
             ..BackupRequest::default()
