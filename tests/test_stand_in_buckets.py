@@ -56,6 +56,19 @@ class Vendors(WithStandIn):
         self.start(services.TencentCos)
         self.run_life_cycle()
 
+    def test_a_cos_bucket_without_its_provider_names_the_option(self) -> None:
+        self.start(services.TencentCos)
+        self.url = self.url.replace("provider=tencent&", "")
+        self.assertIn("force-path-style=false", self.check()["fail"])
+
+    def test_a_throttled_deletion_is_no_missing_permission(self) -> None:
+        self.start(services.ThrottledDeletion)
+        self.assertEqual(list(self.check()), ["ok"])
+
+    def test_a_versioned_bucket_needs_a_lifecycle_rule(self) -> None:
+        self.start(services.Service, is_versioned=True)
+        self.assertIn("noncurrent versions", self.check()["warn"])
+
     def test_huawei_obs_needs_a_single_writer(self) -> None:
         self.start(services.HuaweiObs)
         self.assert_new_log_is_refused("PITR1206")
@@ -87,6 +100,10 @@ class BrokenPromises(WithStandIn):
 
     def test_a_server_without_multipart_uploads_is_refused(self) -> None:
         self.assert_refused(services.NoMultipart)
+
+    def test_a_limit_on_the_size_of_requests_is_refused(self) -> None:
+        self.assert_refused(services.BodyLimit)
+        self.assertIn("client_max_body_size", self.check()["fail"])
 
     def test_a_running_log_continues_although_a_probe_fails(self) -> None:
         self.start(services.Service)

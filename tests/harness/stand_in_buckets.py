@@ -35,6 +35,8 @@ class Service(Handler):
             return error(*self.PATH_STYLE_ERROR)
         if "delete" in query and "content-md5" not in self.headers:
             return error(400, "InvalidRequest")
+        if "lifecycle" in query:
+            return error(404, "NoSuchLifecycleConfiguration")
         if "versioning" in query:
             status = "<Status>Enabled</Status>" if self.server.is_versioned else ""
             return Response(body=f"<VersioningConfiguration>{status}</VersioningConfiguration>".encode())
@@ -149,6 +151,25 @@ class NoMultipart(Service):
     def respond(self, key: str, query: dict[str, str], body: bytes) -> Response:
         if "uploads" in query or "uploadId" in query:
             return error(501, "NotImplemented")
+        return super().respond(key, query, body)
+
+
+class BodyLimit(Service):
+    """Behind nginx with its default limit."""
+
+    def respond(self, key: str, query: dict[str, str], body: bytes) -> Response:
+        if len(body) > 1 << 20:
+            return Response(413, b"<html><head><title>413 Request Entity Too Large</title></head></html>")
+        return super().respond(key, query, body)
+
+
+class ThrottledDeletion(Service):
+    """Like Google, which counts a deletion as a change of the object, and allows one a second."""
+
+    def respond(self, key: str, query: dict[str, str], body: bytes) -> Response:
+        current = self.server.objects.get(key)
+        if self.command == "DELETE" and current and time.time() - current.modified < 1:
+            return error(429, "SlowDown")
         return super().respond(key, query, body)
 
 
