@@ -149,13 +149,31 @@ pub(super) fn check(table: &toml::Table) -> Result<(), ConfigError> {
             unknown = Some(first_unknown_part(key));
         }
     });
-    match unknown {
-        None => Ok(()),
-        Some(key) => Err(ConfigError::UnknownKey {
+    let Some(key) = unknown else {
+        return Ok(());
+    };
+    Err(match proper_place(&key) {
+        Some(place) => ConfigError::MisplacedKey { key, place },
+        None => ConfigError::UnknownKey {
             nearest: nearest(&key),
             key,
-        }),
+        },
+    })
+}
+
+/// Where a key of this name belongs. A line that is appended to a file ends up in its last table.
+fn proper_place(key: &str) -> Option<String> {
+    let name = key.rsplit('.').next()?;
+    if KEYS.iter().any(|doc| doc.key == name) {
+        return Some("above the first `[table]` of the file".to_owned());
     }
+    let tables: Vec<_> = KEYS
+        .iter()
+        .filter_map(|doc| doc.key.split_once('.'))
+        .filter(|(_, known)| *known == name)
+        .map(|(table, _)| format!("`[{table}]`"))
+        .collect();
+    (!tables.is_empty()).then(|| format!("below {}", tables.join(" or ")))
 }
 
 /// Calls `visit` with the path and the value of every leaf; an empty table counts as a leaf.

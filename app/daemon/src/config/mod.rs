@@ -12,6 +12,7 @@ mod overrides;
 mod restore;
 mod schema;
 mod security;
+mod spelling;
 mod syntax;
 mod units;
 
@@ -434,6 +435,14 @@ pub enum ConfigError {
         /// The most similar key that exists.
         nearest: Option<String>,
     },
+    /// A key that exists only in other tables.
+    #[error("unknown key `{key}`: it is in the wrong table; move it {place}")]
+    MisplacedKey {
+        /// As written, with its table.
+        key: String,
+        /// Where it belongs.
+        place: String,
+    },
     /// Not TOML, a wrong type, or a key that is needed is missing.
     #[error("{0}")]
     Syntax(String),
@@ -624,10 +633,12 @@ impl Config {
     /// The same with settings of the command line, which take precedence.
     pub fn parse_with(text: &str, overrides: &Overrides) -> Result<Self, ConfigError> {
         let invalid = |error| syntax::error(text, &error);
-        let mut given: toml::Table = text.parse().map_err(invalid)?;
+        let written: toml::Table = text.parse().map_err(invalid)?;
+        let mut given = written.clone();
         overrides.apply_to(&mut given);
         keys::check(&given)?;
-        let mut config: Config = if overrides.is_empty() {
+        spelling::normalize(&mut given)?;
+        let mut config: Config = if given == written {
             // Errors then name the line.
             toml::from_str(text).map_err(invalid)?
         } else {
@@ -738,7 +749,7 @@ impl Config {
     fn check(&self) -> Result<(), ConfigError> {
         self.restore.check(self)?;
         let lacks_pd = self.pd_endpoints.is_empty() && self.restore.to.is_none();
-        if lacks_pd || self.pd_endpoints.iter().any(String::is_empty) {
+        if lacks_pd {
             let value = format!("{:?}", self.pd_endpoints);
             return refuse(
                 "pd-endpoints",

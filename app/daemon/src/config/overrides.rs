@@ -21,10 +21,6 @@ impl Overrides {
         );
     }
 
-    pub(super) fn is_empty(&self) -> bool {
-        self.0.is_empty()
-    }
-
     pub(super) fn apply_to(&self, file: &mut Table) {
         for (key, value) in &self.0 {
             insert(file, key, value.clone());
