@@ -11,6 +11,7 @@ use pitr_failure::{advice, command};
 use serde_json::{Value, json};
 use url::form_urlencoded;
 
+use crate::import_fields::Fields;
 use crate::kinds::{GROUP, VERSION};
 
 /// What was made.
@@ -77,11 +78,23 @@ pub fn import(text: &str) -> Result<Imported, ImportError> {
     let is_log = |object: &&Value| {
         object["kind"] == "Backup" && text_at(object, "/spec/backupMode") == Some("log")
     };
-    for log in logs.into_iter().filter(is_log) {
+    let (logs, others): (Vec<_>, Vec<_>) = logs.into_iter().partition(is_log);
+    for log in logs {
         import.log(log)?;
     }
     if import.made.manifests.is_empty() && import.made.notes.is_empty() {
         return Err(ImportError::Nothing(objects.len()));
+    }
+    // Those of a schedule have its settings.
+    let is_standalone = |object: &&Value| {
+        let is_scheduled = object.pointer("/metadata/labels/tidb.pingcap.com~1backup-schedule");
+        object["kind"] != "Cluster" && is_scheduled.is_none()
+    };
+    for object in others.into_iter().filter(is_standalone) {
+        import.note(
+            object,
+            "skipped: it is neither a BackupSchedule nor a log Backup",
+        );
     }
     Ok(import.made)
 }
@@ -148,14 +161,23 @@ impl Import<'_> {
         }
         // A schedule fills the gaps of its templates.
         let sources = [&spec["logBackupTemplate"], &spec["backupTemplate"], spec];
-        self.protect(object, &sources, protected)
+        let mut fields = Fields::of(object);
+        for name in ["schedule", "maxReservedTime", "maxBackups", "pause"] {
+            fields.dismiss(name);
+        }
+        if self.protect(object, &sources, protected, &mut fields)? {
+            self.name_remaining(object, &fields);
+        }
+        Ok(())
     }
 
     fn log(&mut self, object: &Value) -> Result<(), ImportError> {
         let spec = &object["spec"];
-        self.protect(object, &[spec], json!({}))?;
+        let mut fields = Fields::of(object);
+        self.protect(object, &[spec], json!({}), &mut fields)?;
         let path = text_at(object, "/status/backupPath");
         if let (Some(path), Some(storage)) = (path, Storage::of(&[spec])) {
+            let storage = storage.with_settings(&mut fields);
             let name = object["metadata"]["name"].as_str().unwrap_or_default();
             let url = storage.url(path.trim_end_matches('/'));
             let location = self.location(object, &format!("{name}-archive"), &url, &storage);
@@ -166,24 +188,37 @@ impl Import<'_> {
                  snapshot taken by `br backup txn`, with ", command!["restore point", Cluster, Archive, "--snapshot SNAPSHOT_URL"]],
             );
         }
+        self.name_remaining(object, &fields);
         Ok(())
     }
 
-    /// Makes a ProtectedCluster with these settings, unless an earlier object protects the cluster already.
+    fn name_remaining(&mut self, object: &Value, fields: &Fields) {
+        let remaining = fields.remaining();
+        if !remaining.is_empty() {
+            let what = format!("these fields are not imported: {}", remaining.join(", "));
+            self.note(object, &what);
+        }
+    }
+
+    /// Makes a ProtectedCluster with these settings, unless an earlier object protects the cluster already. Returns whether it has.
     fn protect(
         &mut self,
         object: &Value,
         sources: &[&Value],
         mut spec: Value,
-    ) -> Result<(), ImportError> {
+        fields: &mut Fields,
+    ) -> Result<bool, ImportError> {
+        fields.take("br.cluster");
+        fields.take("br.clusterNamespace");
+        fields.dismiss("backupMode");
         let find = |pointer| sources.iter().find_map(|source| text_at(source, pointer));
         let Some(cluster) = find("/br/cluster") else {
             self.note(object, "skipped: it names no cluster");
-            return Ok(());
+            return Ok(false);
         };
         let Some(storage) = Storage::of(sources) else {
             self.note(object, "skipped: it has no cloud storage");
-            return Ok(());
+            return Ok(false);
         };
         let own = text_at(object, "/metadata/namespace").unwrap_or("default");
         let namespace = find("/br/clusterNamespace").unwrap_or(own);
@@ -196,7 +231,11 @@ impl Import<'_> {
                     "skipped: another schedule of its cluster retains at least as much",
                 );
             }
-            return Ok(());
+            return Ok(false);
+        }
+        let storage = storage.with_settings(fields);
+        if let Some(rate) = take_rate_limit(fields) {
+            spec["snapshotRateLimit"] = json!(rate);
         }
         spec["cluster"] = if group_of(object) == "br.pingcap.com" {
             json!({"pdAddresses": [self.pd_address(namespace, cluster)?]})
@@ -222,7 +261,7 @@ impl Import<'_> {
                  {cluster}-cluster-client-secret"
             ),
         );
-        Ok(())
+        Ok(true)
     }
 
     /// A folder with this name, as near to the old storage as possible. The clean-up of a Backup deletes everything below its prefix.
@@ -279,6 +318,9 @@ impl Import<'_> {
         if let Some(secret) = &storage.secret {
             spec["credentials"] = json!(secret);
         }
+        if let Some(account) = &storage.service_account {
+            spec["serviceAccount"] = json!(account);
+        }
         manifest(object, "StorageLocation", name, spec)
     }
 
@@ -310,6 +352,9 @@ struct Storage {
     place: String,
     options: Vec<(&'static str, String)>,
     secret: Option<String>,
+    service_account: Option<String>,
+    /// The fields that it was read from, with their values.
+    fields: Vec<(String, String)>,
 }
 
 impl Storage {
@@ -320,7 +365,8 @@ impl Storage {
             ("gcs", "gcs", "bucket"),
             ("azblob", "azure", "container"),
         ];
-        const OPTIONS: [(&str, &str); 7] = [
+        const OPTIONS: [(&str, &str); 8] = [
+            ("forcePathStyle", "force-path-style"),
             ("region", "region"),
             ("endpoint", "endpoint"),
             ("provider", "provider"),
@@ -329,7 +375,7 @@ impl Storage {
             ("accessTier", "access-tier"),
             ("storageAccount", "account-name"),
         ];
-        let (cloud, (_, scheme, bucket)) = sources.iter().find_map(|source| {
+        let (cloud, (name, scheme, bucket)) = sources.iter().find_map(|source| {
             let known = CLOUDS
                 .iter()
                 .find(|(field, ..)| source[*field].is_object())?;
@@ -346,15 +392,72 @@ impl Storage {
             .map_or(&*given, |(_, place)| place)
             .trim_matches('/')
             .to_owned();
+        let value = |field: &str| {
+            let flag = cloud[field].as_bool().map(|flag| flag.to_string());
+            flag.or(text(field).map(str::to_owned))
+        };
         let options = OPTIONS
             .iter()
-            .filter_map(|(field, option)| Some((*option, text(field)?.to_owned())));
+            .filter_map(|(field, option)| Some((*option, value(field)?)));
+        let fields = [bucket, "prefix", "path", "secretName"]
+            .into_iter()
+            .chain(OPTIONS.map(|(field, _)| field))
+            .filter_map(|field| Some((format!("{name}.{field}"), value(field)?)));
         Some(Storage {
             scheme,
             place,
             options: options.collect(),
             secret: text("secretName").map(str::to_owned),
+            service_account: None,
+            fields: fields.collect(),
         })
+    }
+
+    /// Adds the service account and the flags of BR, and marks all its fields as imported.
+    fn with_settings(mut self, fields: &mut Fields) -> Self {
+        const FLAGS: [(&str, &str, &str); 12] = [
+            ("s3", "--s3.region", "region"),
+            ("s3", "--s3.endpoint", "endpoint"),
+            ("s3", "--s3.provider", "provider"),
+            ("s3", "--s3.storage-class", "storage-class"),
+            ("s3", "--s3.role-arn", "role-arn"),
+            ("s3", "--s3.external-id", "external-id"),
+            // The new archive has the snapshots too, so the encryption of either template applies.
+            ("s3", "s3.sse", "sse"),
+            ("s3", "--s3.sse", "sse"),
+            ("s3", "--s3.sse-kms-key-id", "sse-kms-key-id"),
+            ("gcs", "--gcs.storage-class", "storage-class"),
+            ("azure", "--azblob.account-name", "account-name"),
+            ("azure", "--azblob.access-tier", "access-tier"),
+        ];
+        for (name, value) in &self.fields {
+            fields.take_equal(name, value);
+        }
+        self.service_account = fields.take("serviceAccount");
+
+        for (scheme, flag, option) in FLAGS {
+            let Some(value) = fields.peek(flag).filter(|_| scheme == self.scheme) else {
+                continue;
+            };
+            // A conflicting flag may be meant for the bucket of the other template, and is reported.
+            if self.option(option).is_none() {
+                self.options.push((option, value));
+            }
+            fields.take_equal(flag, self.option(option).unwrap_or_default());
+        }
+        let uses_kms = self
+            .option("sse")
+            .is_some_and(|sse| sse.starts_with("aws:kms"));
+        if self.option("sse-kms-key-id").is_some() && !uses_kms {
+            self.options.retain(|(option, _)| *option != "sse");
+            self.options.push(("sse", "aws:kms".to_owned()));
+        }
+        self
+    }
+
+    fn option(&self, name: &str) -> Option<&str> {
+        let (_, value) = self.options.iter().find(|(option, _)| *option == name)?;
+        Some(value)
     }
 
     /// The URL of a bucket and folder, which may have a scheme already.
@@ -385,6 +488,22 @@ fn schedule_of(schedule: &str) -> Option<(&'static str, String)> {
     let known: Result<pitr_foundation::time::Schedule, _> = fields.parse();
     known.ok()?;
     Some(("snapshotSchedule", fields.to_owned()))
+}
+
+/// BR's limit is in MiB per second and store; 0 is none.
+fn take_rate_limit(fields: &mut Fields) -> Option<String> {
+    const MAX_MEBIBYTES: u32 = 99_999;
+
+    let names = ["--ratelimit", "br.rateLimit"];
+    let text = names.iter().find_map(|name| fields.peek(name))?;
+    let rate = text
+        .parse::<u32>()
+        .ok()
+        .filter(|rate| *rate <= MAX_MEBIBYTES)?;
+    for name in names {
+        fields.take_equal(name, &text);
+    }
+    (rate > 0).then(|| format!("{rate}MiB"))
 }
 
 fn retention_of(schedule: &Value) -> Option<Result<Duration, humantime::DurationError>> {
@@ -463,6 +582,46 @@ items:
         assert!(notes.contains("no cloud storage"), "{notes}");
         assert!(matches!(import("kind: Pod"), Err(ImportError::Nothing(1))));
         assert!(matches!(import("a: [b"), Err(ImportError::Syntax(_))));
+    }
+
+    #[test]
+    fn each_field_is_imported_or_named() {
+        let schedule = r#"
+apiVersion: pingcap.com/v1alpha1
+kind: BackupSchedule
+metadata: {name: nightly, annotations: {iam.amazonaws.com/role: arn}}
+spec:
+  schedule: "@daily"
+  compactInterval: 1h
+  backupTemplate:
+    serviceAccount: backup
+    tableFilter: ["shop.*"]
+    br: {cluster: main, rateLimit: 64, options: [--s3.sse-kms-key-id, key-1, --crypter.key=hunter2]}
+    s3: {bucket: other, prefix: full, region: eu-west-1}
+  logBackupTemplate:
+    br: {cluster: main}
+    s3: {bucket: b, prefix: log, region: eu-west-1, forcePathStyle: true}
+"#;
+        let imported = import(schedule).unwrap();
+        let cluster: ProtectedClusterSpec = spec_of(&imported, "ProtectedCluster", "main");
+        assert_eq!(cluster.snapshot_rate_limit.as_deref(), Some("64MiB"));
+        let location: StorageLocationSpec = spec_of(&imported, "StorageLocation", "main");
+        assert_eq!(location.service_account.as_deref(), Some("backup"));
+        assert_eq!(
+            location.url,
+            "s3://b/log/tikv-pitr-main?force-path-style=true&region=eu-west-1&sse-kms-key-id=key-1&sse=aws%3Akms"
+        );
+
+        let (_, named) = imported.notes[1].split_once("not imported: ").unwrap();
+        let expected = [
+            "backupTemplate.br.options --crypter.key",
+            "backupTemplate.s3.bucket",
+            "backupTemplate.s3.prefix",
+            "backupTemplate.tableFilter",
+            "compactInterval",
+            "metadata.annotations.iam.amazonaws.com/role",
+        ];
+        assert_eq!(BTreeSet::from_iter(named.split(", ")), expected.into());
     }
 
     #[test]

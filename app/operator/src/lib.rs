@@ -27,6 +27,7 @@ pub mod crds;
 pub mod credentials;
 pub mod events;
 pub mod import;
+mod import_fields;
 pub mod install;
 pub mod job_progress;
 pub mod job_state;
