@@ -1,4 +1,4 @@
-//! The quota of a folder.
+//! The quotas of folders, users and groups.
 
 use crate::ranges::key_of;
 
@@ -40,7 +40,27 @@ impl Usage {
     }
 }
 
-/// The value of [`Quota::key`].
+/// A user or a group, which may have a quota from JuiceFS 1.4 on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Owner {
+    /// By its UID.
+    User(u32),
+    /// By its GID.
+    Group(u32),
+}
+
+impl Owner {
+    /// The key of its quota. Unlike an inode, the ID is big-endian.
+    pub fn quota_key(self, volume: &str) -> Vec<u8> {
+        let (prefix, id) = match self {
+            Owner::User(id) => (b"QU", id),
+            Owner::Group(id) => (b"QG", id),
+        };
+        key_of(volume, &[prefix, &u64::from(id).to_be_bytes()[..]].concat()).into()
+    }
+}
+
+/// The value of [`Quota::key`] and [`Owner::quota_key`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Quota {
     /// A figure that is not positive is no limit.

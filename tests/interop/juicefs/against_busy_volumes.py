@@ -300,6 +300,21 @@ class LimitedSpace(AccidentTest):
         inodes = {path for path, entry in read_tree(self.root).items() if path in before and entry.inode != before[path].inode}
         self.assertEqual((inodes, (data / "2.bin").stat().st_nlink, (data / "link").stat().st_nlink), ({b"/data/1.bin"}, 1, 2))
 
+    def test_the_quota_of_the_owner_or_group_is_checked_first(self) -> None:
+        self.start(self.addCleanup, NOBODY)
+        url = self.volume.volume.url
+        data = self.user.own(self.root / "data")
+        self.fill(data, 4)
+        self.volume.pause()
+        self.user.run(f"rm {data}/*")
+        for option, owner in ("--uid", "user"), ("--gid", "group"):
+            self.juicefs("quota", "set", url, option, NOBODY, "--capacity", "3M")
+            self.settle()
+            refused = self.user.run(f"tikv-pitr volumes undo /data --yes {self.archive}", ends=(VOLUME_FULL,))
+            self.assertIn(f"the quota of {owner} {NOBODY}", refused.stderr)
+            self.juicefs("quota", "delete", url, option, NOBODY)
+        self.assertEqual([name for name in os.listdir(data) if name != UNDO_FOLDER], [])
+
     def test_a_quota_is_checked_first_and_a_lost_one_comes_with_its_command(self) -> None:
         self.start(self.addCleanup, ROOT_USER)
         url = self.volume.volume.url

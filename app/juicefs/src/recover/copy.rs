@@ -96,7 +96,10 @@ impl<'a> Copier<'a> {
                     None => self.obstacle(&node),
                 };
                 match problem {
-                    Some(problem) => self.report(&node, problem),
+                    Some(problem) => {
+                        (self.events)(Event::Progress(0, bytes_of(&node)));
+                        self.report(&node, problem);
+                    }
                     None if node.kind == Kind::Folder => self.tally.folders += 1,
                     None => {
                         let path = self.path_of(&node);
@@ -154,8 +157,10 @@ impl<'a> Copier<'a> {
         batch: Vec<Wanted>,
     ) -> Result<(), Failure> {
         let destination = self.destination.clone();
+        let events = self.events;
+        let advance = |bytes| events(Event::Progress(0, bytes));
         let mut count = |name: Wanted, placed: io::Result<Placed>| self.count(&name.node, placed);
-        let copied = reader.copy(batch, &destination, &mut count).await;
+        let copied = reader.copy(batch, &destination, &mut count, &advance).await;
         copied.and(self.show_problems().await)
     }
 
@@ -185,7 +190,7 @@ impl<'a> Copier<'a> {
             Err(error) => return self.fail(node, &error),
         };
         self.tally.without_attributes += u64::from(!has_attributes);
-        (self.events)(Event::Progress(1, bytes_of(node)));
+        (self.events)(Event::Progress(1, 0));
         Ok(())
     }
 
@@ -304,7 +309,7 @@ impl<'a> Copier<'a> {
         if node.kind == Kind::Folder {
             self.blocked.insert(node.path.clone(), problem);
         } else {
-            (self.events)(Event::Progress(1, bytes_of(node)));
+            (self.events)(Event::Progress(1, 0));
         }
     }
 }

@@ -3,6 +3,7 @@
 //! JuiceFS is never given a real name. It reads a volume in which each file that is being copied has a number, its recorded length and
 //! its recorded slices ([`stand_in`]). So the contents cannot depend on the name, and each file can be of another point in time.
 
+use std::cell::Cell;
 use std::collections::{BTreeMap, HashMap};
 use std::ffi::OsStr;
 use std::fs::Permissions;
@@ -10,6 +11,8 @@ use std::io;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
 
 use futures::stream::{self, StreamExt as _};
 use pitr_failure::{Code, Failure};
@@ -30,6 +33,7 @@ use crate::model::tree::{Node, Tree};
 
 /// Names and chunks that are copied as one batch. It is large, so that few threads are idle at its end.
 pub(crate) const BATCH_NAMES: usize = 4096;
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 const DENIED: &str = "its permissions, or those of a folder above it, deny this user access; \
                       run the command as its owner or as root";
 
@@ -46,6 +50,9 @@ pub(crate) struct Wanted {
 
 /// Gets the result for each name. An error ends the copy.
 pub(crate) type Done<'a> = &'a mut dyn FnMut(Wanted, io::Result<Placed>) -> Result<(), Failure>;
+
+/// Gets the bytes that are done since its last call, in whichever way. They add up to the [`bytes_of`] all names.
+pub(crate) type Advance<'a> = &'a dyn Fn(u64);
 
 /// The `juicefs` process and its metadata server, which end when this is dropped.
 pub(crate) struct Reader<'a> {
@@ -113,6 +120,7 @@ impl<'a> Reader<'a> {
         names: Vec<Wanted>,
         destination: &Arc<Destination>,
         done: Done<'_>,
+        advance: Advance<'_>,
     ) -> Result<(), Failure> {
         let (mut batch, mut weight) = (Vec::new(), 0);
         for name in names {
@@ -124,12 +132,12 @@ impl<'a> Reader<'a> {
             weight += 1 + bytes_of(&name.node) / CHUNK_BYTES;
             batch.push(name);
             if weight >= BATCH_NAMES as u64 {
-                self.copy_batch(std::mem::take(&mut batch), destination, &mut *done)
+                self.copy_batch(std::mem::take(&mut batch), destination, &mut *done, advance)
                     .await?;
                 weight = 0;
             }
         }
-        self.copy_batch(batch, destination, done).await
+        self.copy_batch(batch, destination, done, advance).await
     }
 
     async fn copy_batch(
@@ -137,8 +145,10 @@ impl<'a> Reader<'a> {
         names: Vec<Wanted>,
         destination: &Arc<Destination>,
         done: Done<'_>,
+        advance: Advance<'_>,
     ) -> Result<(), Failure> {
         let (mut staged, mut tasks) = (Vec::new(), Vec::new());
+        let unreported = Arc::new(AtomicU64::new(0));
         for job in self.jobs_of(names).await? {
             self.last_stand_in += 1;
             let (number, inode) = (self.last_stand_in, &job.inode);
@@ -147,13 +157,28 @@ impl<'a> Reader<'a> {
                 staged.extend(stand_in::file(volume, number, length, &inode.chunks));
             }
             let (destination, connection) = (destination.clone(), self.client.connection.clone());
-            tasks.push(move || job.run(&destination, &connection, &stand_in::name(number)));
+            let progress = unreported.clone();
+            tasks.push(move || {
+                job.run(
+                    &destination,
+                    &connection,
+                    &stand_in::name(number),
+                    &progress,
+                )
+            });
         }
         self.view.stage(&staged)?;
         let mut results = stream::iter(tasks)
             .map(tokio::task::spawn_blocking)
             .buffer_unordered(self.threads);
-        while let Some(names) = results.next().await {
+        loop {
+            let next = tokio::time::timeout(PROGRESS_INTERVAL, results.next()).await;
+            advance(unreported.swap(0, Relaxed));
+            let names = match next {
+                Ok(Some(names)) => names,
+                Ok(None) => break,
+                Err(_) => continue,
+            };
             for (name, placed) in names.map_err(Failure::internal)? {
                 if placed.is_err()
                     && let Some(why) = self.client.why_ended()
@@ -215,12 +240,13 @@ impl<'a> Reader<'a> {
 }
 
 impl Job {
-    /// Blocks. `stand_in`: the name under which JuiceFS has the contents.
+    /// Blocks. `stand_in`: the name under which JuiceFS has the contents. The bytes of all names are added to `progress` as they are read.
     fn run(
         mut self,
         destination: &Destination,
         connection: &Connection,
         stand_in: &str,
+        progress: &AtomicU64,
     ) -> Vec<(Wanted, io::Result<Placed>)> {
         if self.names.len() > 1 {
             // A name that has survived comes first, so that the others are linked to it.
@@ -228,17 +254,33 @@ impl Job {
                 .sort_by_cached_key(|name| name.path.symlink_metadata().is_err());
         }
         let is_readable = self.is_readable;
+        // A file may be read twice, to compare it and to copy it; holes and hard links are not read at all.
+        let uncounted = Cell::new(
+            self.names
+                .iter()
+                .map(|name| bytes_of(&name.node))
+                .sum::<u64>(),
+        );
+        let count = |bytes: u64| {
+            let bytes = bytes.min(uncounted.get());
+            uncounted.set(uncounted.get() - bytes);
+            progress.fetch_add(bytes, Relaxed);
+        };
         let contents: ReadContents<'_> = &|range, write| {
             if !is_readable {
                 return Err(io::Error::other(DENIED));
             }
-            connection.read(stand_in, range, write)
+            connection.read(stand_in, range, &mut |data| {
+                count(data.len() as u64);
+                write(data)
+            })
         };
         let mut results = Vec::new();
         for name in self.names {
             let placed = destination.place(&self.inode, &name.path, contents);
             results.push((name, placed));
         }
+        count(u64::MAX);
         results
     }
 }

@@ -130,11 +130,13 @@ impl<'a> Copies<'a> {
             if let (Some(error), Some(key)) = (error, keys.get(&name.path)) {
                 staged.insert(*key, Err(Problem::Failed(error)));
             }
-            events(Event::Copied(bytes_of(&name.node)));
             Ok(())
         };
         let destination = Arc::new(Destination::new(&dir.local(), false));
-        reader.copy(wanted, &destination, &mut done).await?;
+        let advance = |bytes| events(Event::Copied(bytes));
+        reader
+            .copy(wanted, &destination, &mut done, &advance)
+            .await?;
         self.availability.hide(shown_for, &warn).await;
         Ok(())
     }

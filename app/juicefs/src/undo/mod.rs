@@ -116,7 +116,7 @@ pub enum Event<'a> {
     Undeleted(u64),
     /// Copying begins: files, and their bytes.
     Copying(u64, u64),
-    /// A file with so many bytes is done, in whichever way.
+    /// So many more bytes are done, in whichever way.
     Copied(u64),
     /// So many of all changes in a plan are done.
     Applying(u64, u64),

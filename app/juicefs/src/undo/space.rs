@@ -1,11 +1,11 @@
-//! Compares what a plan adds with the free space of the volume and with the quotas of its folders.
+//! Compares what a plan adds with the free space of the volume and with the quotas of its folders, users and groups.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::io;
 
 use pitr_failure::{Code, Failure};
 use pitr_foundation::size;
-use pitr_volume::quota::{Quota, Usage};
+use pitr_volume::quota::{Owner, Quota, Usage};
 
 use super::MAX_NAMES;
 use super::changes::Changes;
@@ -101,14 +101,64 @@ pub(super) fn overhead(names: usize, folders: usize) -> Usage {
     usage
 }
 
-/// The usage of the copies of these items. The names of one file share a copy.
-pub(super) fn of_copies(changes: &Changes, items: impl Iterator<Item = usize>) -> Usage {
+/// What the copies and the journal of an undo need.
+pub(super) struct Needs {
+    pub total: Usage,
+    /// Without root, whose usage JuiceFS does not count.
+    pub by_owner: BTreeMap<Owner, Usage>,
+}
+
+/// The needs of the copies of these items, and of the `overhead`. The names of one file share a copy.
+pub(super) fn needs(
+    mount: &Mounted,
+    changes: &Changes,
+    items: impl Iterator<Item = usize>,
+    overhead: Usage,
+) -> Needs {
+    let own_group = rustix::process::getegid().as_raw();
+    let mut needs = Needs {
+        total: Usage::default(),
+        by_owner: BTreeMap::new(),
+    };
+    let mut add = |usage: Usage, uid: u32, gid: u32| {
+        needs.total.add(usage, 1);
+        // A copy is written with the group of the process, and then gets its own.
+        let groups = [gid]
+            .into_iter()
+            .chain((own_group != gid).then_some(own_group));
+        for owner in groups.map(Owner::Group).chain([Owner::User(uid)]) {
+            if !matches!(owner, Owner::User(0) | Owner::Group(0)) {
+                needs.by_owner.entry(owner).or_default().add(usage, 1);
+            }
+        }
+    };
+
+    add(overhead, mount.user, own_group);
     let objects: HashSet<_> = items.map(|item| changes.items[item].object).collect();
-    let mut usage = Usage::default();
     for before in objects.iter().flat_map(|it| &changes.objects[*it].before) {
-        usage.add(Usage::of_file(before.stamp.length), 1);
+        let stamp = &before.stamp;
+        // Only root can give a copy to another user.
+        let uid = if mount.user == 0 {
+            stamp.uid
+        } else {
+            mount.user
+        };
+        add(Usage::of_file(stamp.length), uid, stamp.gid);
     }
-    usage
+    needs
+}
+
+/// Returns why copies do not fit into the quota of their owner. `statvfs` does not show these quotas, and they include the trash.
+pub(super) fn shortage_of_owner(owner: Owner, needed: Usage, quota: Quota) -> Option<Failure> {
+    let excess = excess(needed, quota.free(quota.used))?;
+    let (place, option) = match owner {
+        Owner::User(id) => (format!("the quota of user {id}"), format!("--uid {id}")),
+        Owner::Group(id) => (format!("the quota of group {id}"), format!("--gid {id}")),
+    };
+    let failure = Failure::new(Code::VolumeFull, format!("the undo needs {excess}"));
+    Some(failure.at(place).action(format!(
+        "raise it with `juicefs quota set META-URL {option}`, or free up space, also in the trash. Run the command again once the log has that change"
+    )))
 }
 
 /// Returns why a plan does not fit. `home`: the folder that gets the `copies` and the journal. `quotas`: each with its folder, and the growth of that.

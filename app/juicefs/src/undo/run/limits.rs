@@ -1,11 +1,12 @@
 //! Checks that a plan fits into the volume, and names the quotas that were deleted with their folders.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use pitr_failure::Failure;
 use pitr_format::Ts;
 use pitr_foundation::storage::quoted;
-use pitr_volume::quota::Quota;
+use pitr_volume::quota::{Owner, Quota, Usage};
 
 use super::Run;
 use crate::diff::Differences;
@@ -41,21 +42,24 @@ impl Run<'_> {
             .collect();
         let (changes, needs, path) = (changes.clone(), draft.needs.clone(), self.path.clone());
         let home = undo.map(|undo| undo.home.clone());
-        let (shortage, in_trash) = self
+        let (mut shortage, by_owner, in_trash) = self
             .blocking(move |mount| {
                 let items = staging::missing_copies(mount, &changes, &needs)?;
                 let in_trash = trash::find(mount, &changes, &items)?;
                 let copied = items.into_iter().filter(|item| !in_trash.contains(item));
-                let mut copies = space::of_copies(&changes, copied);
                 let folders = changes
                     .folder_items()
                     .filter(|(item, _)| item.from.is_none());
-                copies.add(space::overhead(changes.items.len(), folders.count()), 1);
+                let overhead = space::overhead(changes.items.len(), folders.count());
+                let copies = space::needs(mount, &changes, copied, overhead);
                 let home = home.map_or_else(|| journal::likely_home(mount, &path), Ok)?;
-                let shortage = space::shortage(mount, &home, copies, &quotas)?;
-                Ok((shortage, in_trash.len()))
+                let shortage = space::shortage(mount, &home, copies.total, &quotas)?;
+                Ok((shortage, copies.by_owner, in_trash.len()))
             })
             .await?;
+        if shortage.is_none() {
+            shortage = self.shortage_of_owners(log, by_owner).await?;
+        }
         if in_trash > 0 {
             self.note(&format!("files to take from the trash: {in_trash}"));
         }
@@ -97,6 +101,21 @@ impl Run<'_> {
             }
         }
         Ok(())
+    }
+
+    async fn shortage_of_owners(
+        &self,
+        log: &Differences,
+        needs: BTreeMap<Owner, Usage>,
+    ) -> Result<Option<Failure>, Failure> {
+        let key = |owner: &Owner| (owner.quota_key(&self.search.volume), log.moments()[1]);
+        let found = log.data().get_many(needs.keys().map(key).collect()).await?;
+        Ok(needs
+            .into_iter()
+            .zip(found)
+            .find_map(|((owner, needed), found)| {
+                space::shortage_of_owner(owner, needed, Quota::parse(&found?.value?)?)
+            }))
     }
 
     async fn quotas(
