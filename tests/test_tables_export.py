@@ -45,6 +45,12 @@ class Export(Recorded):
         self.assertEqual(code, 0, messages)
         self.assertIn("was not dropped or truncated since", messages)
 
+    def test_the_result_names_the_zone_of_timestamps(self) -> None:
+        for number, (flags, zone) in enumerate([((), "UTC"), (("--time-zone", "+08:00"), "+08:00")]):
+            export = "tables", "export", "handles.key_11_timestamp", "--format", "csv", "--to", self.folder / f"zone-{number}", "--accept-doubts", *flags
+            done = subprocess.run([TARGET / "tikv-pitr", *export, "-s", self.log], capture_output=True, text=True, timeout=600)
+            self.assertIn(f"TIMESTAMP values are in the time zone {zone};", done.stdout, done)
+
     def test_the_export_of_a_database_names_the_tables_that_it_has_lost(self) -> None:
         for database in "ddl_drop_table", "ddl_truncate":
             _, messages, _ = self.export(database)

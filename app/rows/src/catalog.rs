@@ -565,7 +565,10 @@ pub struct Index {
     /// It spans all partitions.
     pub is_global: bool,
     /// The condition of a partial index, as SQL.
-    #[serde(rename = "condition_expr_string")]
+    #[serde(
+        rename = "condition_expr_string",
+        alias = "partial_condition_expr_string"
+    )]
     pub condition: String,
     /// Set for a vector index, which is in TiFlash.
     pub vector_index: Option<VectorIndex>,

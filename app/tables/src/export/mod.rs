@@ -114,6 +114,17 @@ pub struct Exported {
     pub is_exact: bool,
 }
 
+impl Exported {
+    /// Whether a table has a `TIMESTAMP` column, whose values depend on a time zone.
+    pub fn has_timestamps(&self) -> bool {
+        let tables = self.tables.iter().map(|exported| &exported.table.info);
+        let mut columns = tables
+            .filter(|info| info.has_rows())
+            .flat_map(|info| info.visible_columns());
+        columns.any(|column| column.is_timestamp())
+    }
+}
+
 fn lossy_defaults(table: &Table) -> Vec<String> {
     let columns = table.info.visible_columns().into_iter();
     let lossy = columns.filter(|column| column.has_lossy_default());

@@ -118,6 +118,9 @@ pub(in crate::cli) struct Total {
     rows: u64,
     /// The size of all data files.
     bytes: u64,
+    /// The time zone of `TIMESTAMP` values; absent if no table has such a column.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    time_zone: Option<String>,
     /// The command that loads the files; null for `--format rfc4180`.
     load: Option<String>,
     /// Whether the files are proven to have the rows of the cluster.
@@ -166,6 +169,12 @@ pub async fn run(args: Args) -> Outcome {
         tables: exported.tables.len(),
         rows: exported.tables.iter().map(|table| table.rows).sum(),
         bytes: exported.tables.iter().map(|table| table.bytes).sum(),
+        time_zone: exported.has_timestamps().then(|| {
+            request
+                .zone
+                .as_ref()
+                .map_or("UTC".to_owned(), Zone::to_string)
+        }),
         load: request
             .format
             .is_loadable()
@@ -229,6 +238,12 @@ impl fmt::Display for Line {
                     time::line(total.at.ts()),
                     total.to
                 )?;
+                if let Some(zone) = &total.time_zone {
+                    write!(
+                        f,
+                        "\nTIMESTAMP values are in the time zone {zone}; a bulk loader must use the same one, or export with `--time-zone`"
+                    )?;
+                }
                 total
                     .load
                     .iter()

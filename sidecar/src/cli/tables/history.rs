@@ -118,6 +118,9 @@ pub async fn run(args: Args) -> Outcome {
     } else {
         let finding = changes::versions_of_row(&catalog, name, &args.row, limit, &options);
         let listing = Box::pin(finding).await?;
+        if !args.output.json && listing.total > 0 {
+            output::say("note: the times of commits are local, and TIMESTAMP values are in UTC");
+        }
         print(&args, &catalog, listing, |it| Line::Version {
             committed: time::show(it.committed),
             change: it.change.as_str(),
