@@ -7,6 +7,8 @@ use pitr_format::EncodedRange;
 use pitr_foundation::cluster::{Cluster, pages};
 use serde::Deserialize;
 
+use super::REQUESTS_PER_STORE;
+
 /// What PD says.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Estimate {
@@ -51,8 +53,14 @@ impl Estimate {
 
     /// How long it takes at most where each store writes so many bytes a second; `None` without a limit.
     pub fn takes(&self, bytes_per_second: u64) -> Option<Duration> {
-        let seconds = self.largest_store.checked_div(bytes_per_second)?;
+        let seconds = self.rated_bytes().checked_div(bytes_per_second)?;
         Some(Duration::from_secs(seconds))
+    }
+
+    /// The bytes that the slowest store could write at the full rate while it works. Its last region gets only the share of one request.
+    pub fn rated_bytes(&self) -> u64 {
+        let region = self.bytes.checked_div(self.regions).unwrap_or(0);
+        self.largest_store + region.min(self.largest_store) * (REQUESTS_PER_STORE as u64 - 1)
     }
 }
 
@@ -68,11 +76,16 @@ mod tests {
     #[test]
     fn the_store_with_most_data_decides_how_long_it_takes() {
         let estimate = Estimate {
-            regions: 3,
+            regions: 30,
             bytes: 3000,
             largest_store: 2000,
         };
-        assert_eq!(estimate.takes(100), Some(Duration::from_secs(20)));
+        assert_eq!(estimate.takes(100), Some(Duration::from_secs(23)));
+        let single = Estimate {
+            regions: 1,
+            ..estimate
+        };
+        assert_eq!(single.takes(100), Some(Duration::from_secs(80)));
         assert_eq!(estimate.takes(0), None);
         assert_eq!(escape(b"\x00a"), "%00%61");
     }

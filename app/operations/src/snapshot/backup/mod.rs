@@ -22,6 +22,7 @@ use bytes::Bytes;
 use pitr_archive::encryption::write_keys;
 use pitr_cluster::kv::{
     BackupReply, BackupVisit, KvError, LockMode, LockResolution, RegionVisit, RequestSize,
+    upload_time,
 };
 use pitr_cluster::pd::{Region, RegionListing, is_history_lost};
 use pitr_cluster::stores::StoreChannels;
@@ -52,7 +53,7 @@ use self::kept::Keeper;
 
 /// GC is held for so long, and that is renewed in a third of it.
 const HOLD: Duration = Duration::from_secs(3600);
-/// A store that says nothing for so long is asked again.
+/// A store that says nothing for so long, besides the time of an upload at the rate limit, is asked again.
 const SILENCE: Duration = Duration::from_secs(600);
 /// So long without a new answer is a failure: a transaction that lives on, or a store that does not come back.
 const PATIENCE: Duration = Duration::from_secs(1800);
@@ -313,7 +314,14 @@ async fn begin(
     let exists = |what: &str| Failure::new(Code::SnapshotInTheWay, what).at(storage.uri());
     let finished = if_exists(storage.head(object_name::BACKUP_META).await)?.flatten();
     if finished.is_some() {
-        return Err(exists("the storage holds a finished backup or a log"));
+        let what = match begun(cluster, &storage.uri()).await? {
+            Some(at) if request.archive.is_none() && is_snapshot(storage, at).await => format!(
+                "the storage holds a finished backup already: this cluster's snapshot of {}",
+                time::line(at)
+            ),
+            _ => "the storage holds a finished backup or a log".to_owned(),
+        };
+        return Err(exists(&what));
     }
     let own = cluster.pd.cluster_id();
     if let Some(head) = Head::read(storage, "").await? {
@@ -362,6 +370,10 @@ async fn begin(
     cluster.etcd.put(key, at.to_string()).await?;
     head.write(storage).await?;
     Ok((head, false))
+}
+
+async fn is_snapshot(storage: &SharedStorage, at: Ts) -> bool {
+    matches!(Head::read(storage, "").await, Ok(Some(head)) if head.ts == at.get())
 }
 
 /// Holds GC at the moment, and returns the name of the hold. PD ignores one that comes too late without an error; then GC
@@ -461,7 +473,7 @@ impl Taking<'_> {
         // A limit on the total would leave stores of a large cluster idle for hours.
         let regions = RegionVisit::new(answered.gaps(&self.wanted))
             .with_limits(usize::MAX, REQUESTS_PER_STORE)
-            .with_stall_limit(PATIENCE);
+            .with_stall_limit(PATIENCE + upload_time(self.rate_of_request()));
         let mut visit = BackupVisit::new(self.stores.clone(), regions, SILENCE);
         let mut answers = Answers {
             answered,
@@ -495,6 +507,12 @@ impl Taking<'_> {
         }
     }
 
+    /// A store limits each request by itself.
+    fn rate_of_request(&self) -> u64 {
+        let rate_limit = self.request.rate_limit.load(Relaxed);
+        rate_limit.div_ceil(REQUESTS_PER_STORE as u64)
+    }
+
     /// A new rate limit counts from the next request on, so these are short while there is one.
     fn request_size(&self) -> RequestSize {
         match self.request.rate_limit.load(Relaxed) {
@@ -521,9 +539,7 @@ impl Taking<'_> {
         };
         let (mut locked, mut failure) = (Vec::new(), None);
         loop {
-            // A store limits each request by itself.
-            let rate_limit = self.request.rate_limit.load(Relaxed);
-            template.rate_limit = rate_limit.div_ceil(REQUESTS_PER_STORE as u64);
+            template.rate_limit = self.rate_of_request();
             match visit.next_reply(&template).await {
                 Some(BackupReply::Done(range, files)) => self.add(answers, range, files).await?,
                 Some(BackupReply::Locked(key)) => locked.push(key),
@@ -611,6 +627,8 @@ fn range_of_key(key: Bytes) -> EncodedRange {
 fn is_refusal(text: &str) -> bool {
     let refusals = [
         "Permission denied",
+        // TiKV's GCS client prints the kind of the error.
+        "PermissionDenied",
         "AccessDenied",
         "403 Forbidden",
         "status code: 403",
@@ -630,4 +648,24 @@ fn raw_bounds(region: &Region) -> Failure {
         .at(place)
         .effect("no request was sent to the stores; they are unchanged")
         .action("specify ranges that exclude the RawKV data")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_denial_by_google_is_a_refusal() {
+        assert!(is_refusal(
+            "Io(Custom { kind: PermissionDenied, error: … })"
+        ));
+        assert!(!is_refusal("Io(Custom { kind: TimedOut, error: … })"));
+    }
+
+    #[test]
+    fn the_largest_region_can_be_uploaded_at_a_low_rate() {
+        let (region_bytes, rate) = (384 << 20, (1 << 20) / REQUESTS_PER_STORE as u64);
+        assert!(upload_time(rate).as_secs() > region_bytes / rate);
+        assert_eq!(upload_time(0), Duration::ZERO);
+    }
 }
