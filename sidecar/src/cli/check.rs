@@ -17,6 +17,7 @@ use super::{Outcome, output};
 const EXAMPLES: &str = "\
 Examples:
   tikv-pitr check -u PD:2379 -s s3://BUCKET/prod
+  tikv-pitr check -s s3://BUCKET/prod
   tikv-pitr check --config /etc/tikv-pitr/tikv-pitr.toml";
 
 /// Arguments of `check`.
@@ -28,7 +29,7 @@ pub struct Args {
     /// Also check this configuration file and its temporary directory. It supplies the defaults of `-u` and `-s`.
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
-    /// Also check a storage that no task uses yet.
+    /// Also check a storage that no task uses yet. Without `-u` or `--config`, check only that.
     #[arg(short = 's', long = "storage", value_name = "URL")]
     storage: Option<StorageUrl>,
     /// Use the exit codes of Nagios plugins: 0 for OK, 1 for a warning, 2 for a failure.
@@ -40,8 +41,10 @@ pub struct Args {
 
 /// Runs the verb.
 pub async fn run(args: Args) -> Outcome {
+    // A storage can be checked before any cluster exists.
+    let is_storage_only = args.storage.is_some() && !args.pd.is_given() && args.config.is_none();
     let mut request = Request {
-        endpoints: args.pd.endpoints(),
+        endpoints: (!is_storage_only).then(|| args.pd.endpoints()),
         security: args.pd.security()?,
         storage: args
             .storage
@@ -73,7 +76,10 @@ pub async fn run(args: Args) -> Outcome {
                     Err(failure) => seen.failed("encryption", &failure),
                 }
                 if !args.pd.is_given() {
-                    (request.endpoints, request.security) = (config.pd_endpoints, security);
+                    request.endpoints = Some(config.pd_endpoints);
+                }
+                if !request.security.is_on() {
+                    request.security = security;
                 }
             }
             Err(failure) => seen.failed("configuration", &failure),

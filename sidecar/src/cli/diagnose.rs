@@ -47,7 +47,7 @@ pub(super) struct Report {
 /// Runs the verb.
 pub async fn run(args: Args) -> Outcome {
     let request = Request {
-        endpoints: args.pd.endpoints(),
+        endpoints: Some(args.pd.endpoints()),
         security: args.pd.security()?,
         storage: None,
         clouds: environment(),

@@ -132,6 +132,12 @@ pub async fn notes(
     let mut notes = vec![note_of_contents(&found, urls)];
     if cluster.pd.gc_state().await?.is_none() {
         notes.push(note_of_gc(&found, urls));
+    } else if crate::cluster::tidb::schema(cluster).await.is_none() {
+        notes.push(
+            "JuiceFS cannot run GC on this PD version, so old versions accumulate unless `serve` has `gc-driver.enable = true`. \
+             With that setting, mount JuiceFS with `gc-interval=0`"
+                .to_owned(),
+        );
     }
     Ok(notes)
 }

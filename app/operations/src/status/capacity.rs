@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use pitr_cluster::tasks::Task;
 use pitr_failure::Failure;
-use pitr_format::EncodedRange;
+use pitr_format::{EncodedRange, Ts};
 use pitr_foundation::cluster::{Cluster, tidb};
 use pitr_foundation::{size, time};
 use pitr_restore::ledger::shared::offers;
@@ -17,6 +17,8 @@ use crate::snapshot::due::GIVE_UP;
 
 /// The default of JuiceFS, which is assumed until GC has run.
 const DEFAULT_HISTORY: Duration = Duration::from_secs(3 * 3600);
+/// Twice the default of `gc-driver.life-time`.
+const STANDSTILL: Duration = Duration::from_secs(2 * 24 * 3600);
 
 /// What a store is assumed to write without a limit. One core writes about this much.
 const UNLIMITED_RATE: u64 = 50 << 20;
@@ -144,7 +146,7 @@ async fn check_rate(
         "it fails if a client ignores GC safepoints, as JuiceFS does"
     };
     let rate = data
-        .largest_store
+        .rated_bytes()
         .div_ceil(history.min(GIVE_UP).as_secs().max(1));
     let action = format!(
         "raise `snapshot-rate-limit` above {}, or lengthen the GC history",
@@ -194,6 +196,43 @@ fn report_history(report: &mut Report, history: Duration, takes: Duration) {
     report.mend("GC history", Verdict::Warn, found, action);
 }
 
+/// A PD with GC states refuses a GC safepoint above the transaction safepoint, which JuiceFS never raises.
+pub(super) async fn check_juicefs_gc(
+    report: &mut Report,
+    cluster: &Cluster,
+    tasks: &[TaskReport],
+) -> Result<(), Failure> {
+    let Some(state) = cluster.pd.gc_state().await? else {
+        return Ok(());
+    };
+    if tidb::schema(cluster).await.is_some() {
+        return Ok(());
+    }
+    // A log that lags holds GC by itself, and has its own finding.
+    let running = tasks.iter().filter(|task| !task.is_finished());
+    let checkpoints = running.map(|task| Ts::new(task.checkpoint));
+    let limit = checkpoints.fold(cluster.now().await?, Ts::min);
+    report_standstill(report, state.gc_safe_point, limit);
+    Ok(())
+}
+
+/// `limit` is the time up to which the logs allow GC.
+fn report_standstill(report: &mut Report, safe_point: Ts, limit: Ts) {
+    let since = if safe_point.is_zero() {
+        "has never run".to_owned()
+    } else if time::lag(limit, safe_point) > STANDSTILL {
+        format!("stands at {}", time::show(safe_point).to_second())
+    } else {
+        return;
+    };
+    report.mend(
+        "GC",
+        Verdict::Warn,
+        format!("{since}: JuiceFS cannot advance it on this version of PD, so old versions accumulate"),
+        "unless `serve` has it already, set `gc-driver.enable = true`, and mount JuiceFS with `gc-interval=0`",
+    );
+}
+
 fn show(duration: Duration) -> humantime::FormattedDuration {
     humantime::format_duration(Duration::from_secs(duration.as_secs()))
 }
@@ -208,6 +247,16 @@ mod tests {
         for (takes, verdict) in [(5, Verdict::Ok), (6, Verdict::Warn)] {
             let mut report = Report::default();
             report_history(&mut report, minutes(10), minutes(takes));
+            assert_eq!(report.verdict(), verdict, "{report}");
+        }
+    }
+
+    #[test]
+    fn a_safepoint_that_stands_still_is_a_warning() {
+        let day = |count: u64| Ts::compose(count * 24 * 3600 * 1000, 0);
+        for (safe_point, verdict) in [(0, Verdict::Warn), (7, Verdict::Warn), (9, Verdict::Ok)] {
+            let mut report = Report::default();
+            report_standstill(&mut report, day(safe_point), day(10));
             assert_eq!(report.verdict(), verdict, "{report}");
         }
     }

@@ -51,8 +51,8 @@ const DAY: u64 = 24 * HOUR;
 
 /// What is looked at.
 pub struct Request {
-    /// End points of PD.
-    pub endpoints: Vec<String>,
+    /// End points of PD; `None` to check only the storage.
+    pub endpoints: Option<Vec<String>>,
     /// How connections are made.
     pub security: Security,
     /// A storage that no task names yet.
@@ -84,24 +84,28 @@ const KEEP_CONTENTS: &str = "enable versioning in the bucket, with a lifecycle r
 /// Looks at everything, and adds it to what the caller saw of its own configuration.
 pub async fn look(mut report: Report, request: &Request) -> Report {
     certificate(&mut report, &request.security);
-    match Cluster::connect(&request.endpoints, &request.security).await {
-        Ok(cluster) => {
-            report.add(
-                "PD",
-                format!("reachable, cluster {}", cluster.pd.cluster_id()),
-            );
-            if let Err(failure) = of_cluster(&mut report, &cluster, request).await {
-                report.failed("cluster", &failure);
-            } else if tidb::schema(&cluster).await.is_some() {
-                report.add("TiDB", tidb::COVERAGE);
-            }
-        }
-        Err(failure) => report.failed("PD", &failure),
+    match &request.endpoints {
+        Some(endpoints) => of_pd(&mut report, endpoints, request).await,
+        None => report.add("cluster", "not checked; to check one, specify `-u`"),
     }
     if let Some(location) = &request.storage {
         of_place(&mut report, location, &request.clouds).await;
     }
     report
+}
+
+async fn of_pd(report: &mut Report, endpoints: &[String], request: &Request) {
+    let cluster = match Cluster::connect(endpoints, &request.security).await {
+        Ok(cluster) => cluster,
+        Err(failure) => return report.failed("PD", &failure),
+    };
+    let id = cluster.pd.cluster_id();
+    report.add("PD", format!("reachable, cluster {id}"));
+    if let Err(failure) = of_cluster(report, &cluster, request).await {
+        report.failed("cluster", &failure);
+    } else if tidb::schema(&cluster).await.is_some() {
+        report.add("TiDB", tidb::COVERAGE);
+    }
 }
 
 /// What a log needs that has just begun, besides its storage: the start has tried that.
@@ -222,7 +226,8 @@ async fn of_cluster(
     ))
     .await?;
     let now = cluster.now().await?;
-    for volume in volumes::without_log(cluster, &registered, now).await? {
+    let unlogged = volumes::without_log(cluster, &registered, now).await?;
+    for volume in &unlogged {
         report.mend(
             format!("JuiceFS volume {volume:?}"),
             Verdict::Warn,
@@ -243,7 +248,11 @@ async fn of_cluster(
     if let Some(period) = request.retention {
         logs.push((vec![RawRange::default()], Reach::Retention(period)));
     }
-    for volume in volumes::contents_in(cluster, &logs, now, clouds).await? {
+    let logged = volumes::contents_in(cluster, &logs, now, clouds).await?;
+    if !logged.is_empty() || !unlogged.is_empty() {
+        capacity::check_juicefs_gc(report, cluster, &tasks.reports).await?;
+    }
+    for volume in logged {
         of_contents(report, volume);
     }
     tasks.show(report, cluster, clouds).await

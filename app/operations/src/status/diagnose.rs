@@ -83,7 +83,11 @@ pub async fn collect(
 }
 
 async fn of_cluster(request: &check::Request) -> Result<(Vec<String>, Vec<StoreStatus>), Failure> {
-    let cluster = Cluster::connect(&request.endpoints, &request.security).await?;
+    let cluster = Cluster::connect(
+        request.endpoints.as_deref().unwrap_or_default(),
+        &request.security,
+    )
+    .await?;
     let stores = cluster.tikv_stores().await?;
     let shown = stores.iter().map(|store| {
         let (id, address) = (store.id, &store.address);
