@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use clap::Args;
 use pitr_cluster::net::pd_address;
+use pitr_cluster::tasks::Task;
 use pitr_cluster::tls::Security;
 use pitr_daemon::config::{ByteSize, SecurityConfig};
 use pitr_failure::{Code, Exit, Failure};
@@ -16,6 +17,7 @@ use pitr_foundation::ranges::{self, RawRange};
 use pitr_foundation::storage::open_archive_of;
 use pitr_foundation::storage_url::environment;
 use pitr_foundation::time::{self, Point, TimeError};
+use pitr_operations::log::find_task;
 use pitr_storage::SharedStorage;
 use pitr_timeline::catalog;
 use pitr_timeline::states::names;
@@ -99,9 +101,28 @@ pub struct TaskArgs {
     /// The cluster.
     #[command(flatten)]
     pub pd: PdArgs,
-    /// Name of the log backup task.
+    /// Name of the log backup task. Default: the only one.
     #[arg(long, value_name = "NAME")]
-    pub task_name: String,
+    task_name: Option<String>,
+}
+
+impl TaskArgs {
+    /// The task that is named, or else the only one.
+    pub async fn find(&self, cluster: &Cluster) -> Result<Task, Failure> {
+        if let Some(name) = &self.task_name {
+            return find_task(cluster, name).await;
+        }
+        let (mut tasks, _) = cluster.tasks.list().await?;
+        if tasks.len() > 1 {
+            let names = Vec::from_iter(tasks.iter().map(|task| task.name.as_str()));
+            let what = format!("the cluster has several log tasks: {}", names.join(", "));
+            return Err(
+                Failure::new(Code::BadArguments, what).action("choose one with `--task-name`")
+            );
+        }
+        let none = || Failure::new(Code::TaskNotFound, "the cluster has no log task");
+        tasks.pop().ok_or_else(none)
+    }
 }
 
 /// Where the archive is.

@@ -16,7 +16,7 @@ use super::{Outcome, output};
 
 const EXAMPLES: &str = "\
 Examples:
-  tikv-pitr log pause --task-name pitr -u PD:2379
+  tikv-pitr log pause -u PD:2379
   tikv-pitr log pause --task-name pitr --gc-ttl 48h --message maintenance -u PD:2379";
 
 /// Arguments of `log pause`.
@@ -55,10 +55,10 @@ pub(super) struct Report {
 /// Runs the verb.
 pub async fn run(args: Args) -> Outcome {
     let cluster = args.task.pd.connect().await?;
-    let name = &args.task.task_name;
+    let name = args.task.find(&cluster).await?.name;
     let paused = log::pause::pause(
         &cluster,
-        name,
+        &name,
         args.gc_ttl,
         args.message.as_deref(),
         args.unsafe_version.exceptions(),
@@ -71,7 +71,7 @@ pub async fn run(args: Args) -> Outcome {
         ));
     }
     let report = Report {
-        task: args.task.task_name.clone(),
+        task: name,
         checkpoint: time::show(paused.checkpoint),
         gc_held_seconds: args.gc_ttl.as_secs(),
         pause: paused.pause,

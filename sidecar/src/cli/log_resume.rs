@@ -15,7 +15,7 @@ use super::unsafe_version_args::UnsafeVersionArgs;
 
 const EXAMPLES: &str = "\
 Examples:
-  tikv-pitr log resume --task-name pitr -u PD:2379
+  tikv-pitr log resume -u PD:2379
   tikv-pitr log resume --task-name pitr --accept-gaps -u PD:2379";
 
 /// Arguments of `log resume`.
@@ -51,16 +51,17 @@ pub(super) struct Report {
 /// Runs the verb.
 pub async fn run(args: Args) -> Outcome {
     let cluster = args.task.pd.connect().await?;
+    let name = args.task.find(&cluster).await?.name;
     let clouds = args.accept_gap.then(environment);
     let resumed = log::resume::resume(
         &cluster,
-        &args.task.task_name,
+        &name,
         clouds.as_ref(),
         args.unsafe_version.exceptions(),
     )
     .await?;
     let report = Report {
-        task: args.task.task_name,
+        task: name,
         checkpoint: time::show(resumed.checkpoint),
         pause: resumed.pause,
         lost_after: resumed.lost_after.map(time::show),

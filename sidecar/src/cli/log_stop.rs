@@ -1,11 +1,16 @@
 //! `log stop`: logs the last commits, and then removes a task and the safepoints that held GC for it.
 
+use pitr_authority::history::ARCHIVES;
 use pitr_cluster::tasks::Task;
 use pitr_failure::{Exit, Failure, NextCommand, advice};
-use pitr_foundation::storage::quoted;
+use pitr_foundation::cluster::Cluster;
+use pitr_foundation::storage::{quoted, uri_of_task};
 use pitr_foundation::storage_url::environment;
 use pitr_foundation::time;
+use pitr_operations::log::job_reports::JobRecord;
 use pitr_operations::log::{self, last_flush};
+use pitr_operations::snapshot::backup::BEGUN;
+use pitr_operations::status::copies::COPIES;
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -16,7 +21,7 @@ use super::unsafe_version_args::UnsafeVersionArgs;
 
 const EXAMPLES: &str = "\
 Examples:
-  tikv-pitr log stop --task-name pitr -u PD:2379
+  tikv-pitr log stop -u PD:2379
   tikv-pitr log stop --task-name pitr --wait 0s -u PD:2379
 
 This first does what `log flush` does. If the log does not reach the time of the call, or that time
@@ -53,9 +58,12 @@ pub(super) struct Report {
 /// Runs the verb.
 pub async fn run(args: Args) -> Outcome {
     let cluster = args.task.pd.connect().await?;
+    let task = match args.task.find(&cluster).await {
+        Ok(task) => task,
+        Err(failure) => return Err(explain_stopped(&cluster, failure).await),
+    };
     let mut flushed = None;
     if !args.limit.max_wait.is_zero() {
-        let task = log::find_task(&cluster, &args.task.task_name).await?;
         let clouds = environment();
         let flushing = Box::pin(last_flush::run(
             &cluster,
@@ -70,14 +78,15 @@ pub async fn run(args: Args) -> Outcome {
         );
     }
 
-    let released = log::stop::stop(
-        &cluster,
-        &args.task.task_name,
-        args.unsafe_version.exceptions(),
-    )
-    .await?;
+    let released = log::stop::stop(&cluster, &task.name, args.unsafe_version.exceptions()).await?;
+    if let Err(failure) = remove_reports(&cluster, &task).await {
+        tracing::warn!(
+            reason = failure.one_line(),
+            "the reports of the task remain in PD"
+        );
+    }
     let report = Report {
-        task: args.task.task_name,
+        task: task.name,
         released,
         checkpoint: flushed.as_ref().map(|flushed| time::show(flushed.end)),
     };
@@ -94,6 +103,37 @@ pub async fn run(args: Args) -> Outcome {
     flushed
         .and_then(|flushed| flushed.doubt)
         .map_or(Ok(Exit::Ok), Err)
+}
+
+/// The other keys of an archive stay: a log that continues it needs them to detect a rollback, a clone and unlogged changes.
+async fn remove_reports(cluster: &Cluster, task: &Task) -> Result<(), Failure> {
+    JobRecord::remove_all(cluster, task).await?;
+    let uri = uri_of_task(&task.info);
+    for prefix in [COPIES, BEGUN] {
+        cluster
+            .etcd
+            .delete(format!("{prefix}{uri}").as_bytes())
+            .await?;
+    }
+    Ok(())
+}
+
+/// Tells a repeated command that the log is stopped. PD keeps the archives of stopped logs, but not the names of their tasks.
+async fn explain_stopped(cluster: &Cluster, failure: Failure) -> Failure {
+    let stopped = async {
+        let (tasks, _) = cluster.tasks.list().await.ok()?;
+        let (kept, _) = cluster.etcd.get_prefix(ARCHIVES.as_bytes()).await.ok()?;
+        let uri = |key: &[u8]| String::from_utf8_lossy(&key[ARCHIVES.len()..]).into_owned();
+        let uris = Vec::from_iter(kept.iter().map(|kv| uri(&kv.key)));
+        (tasks.is_empty() && !uris.is_empty()).then(|| uris.join(", "))
+    };
+    match stopped.await {
+        Some(uris) => Failure {
+            what: format!("{}: the log in {uris} is already stopped", failure.what),
+            ..failure.action("no action is needed")
+        },
+        None => failure,
+    }
 }
 
 fn not_stopped(failure: Failure, task: &Task) -> Failure {

@@ -48,6 +48,21 @@ impl JobRecord {
         Ok(())
     }
 
+    /// Removes the records of all processes for a task that was stopped.
+    pub async fn remove_all(cluster: &Cluster, task: &Task) -> Result<(), Failure> {
+        let (records, _) = cluster.etcd.get_prefix(JOBS.as_bytes()).await?;
+        let uri = uri_of_task(&task.info);
+        for record in records {
+            let key = String::from_utf8_lossy(&record.key[JOBS.len()..]);
+            // The lock goes with the lease of its holder.
+            if matches!(key.split_once('/'), Some((runner, storage)) if runner != "lock" && storage == uri)
+            {
+                cluster.etcd.delete(&record.key).await?;
+            }
+        }
+        Ok(())
+    }
+
     pub(super) fn decode(value: &[u8], task: &Task) -> Option<Self> {
         let record: JobRecord = serde_json::from_slice(value).ok()?;
         (record.start_ts == task.info.start_ts).then_some(record)
