@@ -1,7 +1,7 @@
 //! A storage as the user has specified it: its URL, parsed once, the credentials of the environment, read once, and its keys.
 
 use std::fmt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
 use pitr_cluster::tasks::Task;
@@ -69,7 +69,10 @@ impl StorageUrl {
         let mut clouds = self.clouds().clone();
         if let Location::Cloud(cloud) = &mut location {
             cloud.settle_region(&clouds).await;
-            clouds.network.ca_path = cloud.ca_path().map(Path::to_owned);
+            clouds.network.ca_path = cloud
+                .ca_path()
+                .map(Path::to_owned)
+                .or(clouds.network.ca_path);
         }
         Ok((location.to_backend()?, clouds))
     }
@@ -105,7 +108,18 @@ pub fn environment_with(url: Option<&StorageUrl>) -> CloudAccess {
 /// that is not UTF-8 is an error where it is needed: without it, another identity would be used.
 pub fn environment() -> CloudAccess {
     let variable = |name: &str| Some(std::env::var_os(name)?.to_string_lossy().into_owned());
-    crate::logins::cloud_access(&variable)
+    let mut clouds = crate::logins::cloud_access(&variable);
+    if let Some(authority) = AUTHORITY.get() {
+        clouds.network.ca_path = Some(authority.clone());
+    }
+    clouds
+}
+
+static AUTHORITY: OnceLock<PathBuf> = OnceLock::new();
+
+/// Makes [`environment`] trust this certificate authority. A command calls it once, before it opens a storage.
+pub fn trust_authority(file: PathBuf) {
+    AUTHORITY.get_or_init(|| file);
 }
 
 impl From<String> for StorageUrl {

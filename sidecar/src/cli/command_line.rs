@@ -111,6 +111,23 @@ impl<'a> CommandLine<'a> {
         })
     }
 
+    /// The first value of a flag, unless its short form is joined with others.
+    pub fn value(&self, long: &str) -> Option<&str> {
+        let short = self
+            .flag(long)?
+            .get_short()
+            .map(|short| format!("-{short}"));
+        let names = Vec::from_iter(short.into_iter().chain([format!("--{long}")]));
+        let mut words = self.words[self.flags_start..]
+            .iter()
+            .filter_map(|word| word.to_str());
+        let rest = words.find_map(|word| names.iter().find_map(|name| word.strip_prefix(name)))?;
+        match rest {
+            "" => words.next(),
+            _ => Some(rest.trim_start_matches('=')),
+        }
+    }
+
     /// Whether `serve --set` gives a setting that begins so.
     pub fn sets(&self, key: &str) -> bool {
         let is_setting = |word: &OsString| {

@@ -11,7 +11,7 @@ use clap::{Arg, Command};
 use pitr_daemon::advice::has_target;
 use pitr_daemon::config::{Config, EncryptionConfig};
 use pitr_failure::{Code, Failure};
-use pitr_foundation::StorageUrl;
+use pitr_foundation::{StorageUrl, storage_url};
 use pitr_storage::Location;
 
 use super::command_line::{CommandLine, move_config_to_command};
@@ -54,6 +54,10 @@ pub(super) fn complete(
         Some(file) => Some(Config::load(file).map_err(|error| bad(file, &error))?),
         None => None,
     };
+    // Also for the storages of tasks, which do not record it, and for those of other flags.
+    if let Some(authority) = config.as_ref().and_then(|it| it.storage.ca_path.clone()) {
+        storage_url::trust_authority(authority);
+    }
     let defaults = Defaults {
         line: &line,
         config: config.as_ref(),
@@ -171,8 +175,14 @@ impl Defaults<'_> {
             return Vec::new();
         }
 
-        // Those of the file belong to its cluster.
-        let of_file = self.config.filter(|_| !has_target(&line.name));
+        let of_variables: Vec<Flag> = TLS_VARIABLES
+            .iter()
+            .filter_map(|(flag, name)| Some((*flag, (self.variable)(name)?)))
+            .collect();
+        // A target usually shares the CA of the file's cluster, but need not.
+        let is_plain = line.value("pd").is_some_and(|pd| pd.starts_with("http://"));
+        let has_own = has_target(&line.name) && (is_plain || !of_variables.is_empty());
+        let of_file = self.config.filter(|_| !has_own);
         let mut flags = match of_file.and_then(|config| config.security.tls()) {
             Some(tls) => {
                 let mut flags = vec![
@@ -183,10 +193,7 @@ impl Defaults<'_> {
                 flags.extend(tls.domain_name.map(|name| ("tls-domain-name", name.into())));
                 flags
             }
-            None => TLS_VARIABLES
-                .iter()
-                .filter_map(|(flag, name)| Some((*flag, (self.variable)(name)?)))
-                .collect(),
+            None => of_variables,
         };
         flags.retain(|(flag, _)| line.omits(flag));
         flags
@@ -359,10 +366,21 @@ mod tests {
             assert_eq!(refusal.code, Code::BadArguments, "{line}");
             let flags = added(&format!("{line} --config FILE -u new"), &[]).unwrap();
             assert!(
-                !flags.contains("--pd") && !flags.contains("--ca"),
+                !flags.contains("--pd") && flags.contains("--ca=ca"),
                 "{line}: {flags}"
             );
         }
+    }
+
+    #[test]
+    fn a_target_may_have_other_certificates_than_the_file_or_none() {
+        for target in ["-u http://new", "-uhttp://new", "--pd=http://new"] {
+            let flags = added(&format!("restore status --config FILE {target}"), &[]);
+            assert_eq!(flags.unwrap(), "");
+        }
+        let variables = TLS_VARIABLES.map(|(_, name)| (name, "own"));
+        let flags = added("restore status --config FILE -u new", &variables).unwrap();
+        assert!(flags.starts_with("--ca=own"), "{flags}");
     }
 
     #[test]
