@@ -246,7 +246,7 @@ class RecordedTidb(WithWorkplace):
         (file,) = folder.glob("log/v1/global_checkpoint/*.ts")
         (real,) = struct.unpack("<Q", file.read_bytes())
         archive = "-s", f"local://{folder}/log"
-        restore = "restore", "point", "--dry-run", "--log-only", *archive
+        restore = "restore", "point", "--dry-run", "--log-only", "--accept-doubts", *archive
         for wrong in real + tso(3600), real | 1 << 62:
             file.write_bytes(struct.pack("<Q", wrong))
             gaps, refused = run("gaps", "--json", *archive), run(*restore)

@@ -643,9 +643,9 @@ codes! {
     }
     NothingToRestore = 1520 => NotFound {
         title: "There is nothing to restore",
-        cause: "The archive contains no data at that point in time: nothing had been written yet, or the snapshot covers an empty cluster or keys that do not exist.",
+        cause: "The archive contains no data at that point in time: everything had been deleted, nothing had been written yet, or the snapshot covers an empty cluster or keys that do not exist.",
         effect: "Nothing was written.",
-        action: "Choose a later point in time. `tikv-pitr archive stat -s URL` shows the contents and the time range of a log."
+        action: "If the data was deleted, choose an earlier point in time; if it was not written yet, a later one. `tikv-pitr archive stat -s URL` shows the contents and the time range of a log."
     }
     NoUnfinishedRestore = 1521 => NotFound {
         title: "There is no unfinished restore",

@@ -28,6 +28,8 @@ use super::pipeline::{Options, refuse_nothing};
 
 /// The [`Identity`] of a restore that is not complete, in its directory.
 const NOTE: &str = "unfinished-restore.json";
+/// The same once the directory has been compared with the archive.
+const COMPLETED_NOTE: &str = "completed-restore.json";
 
 /// What was restored.
 #[derive(Debug, Serialize, JsonSchema)]
@@ -132,7 +134,7 @@ async fn write(
         drop(target);
         private_files::restrict_files_in(directory).map_err(|error| bad(&error))?;
     }
-    fs::remove_file(note).map_err(|error| bad(&error))?;
+    fs::rename(note, directory.join(COMPLETED_NOTE)).map_err(|error| bad(&error))?;
     if has_tidb {
         let examined = plan.examine_ddl(&options.temp_dir).await;
         examined.map_err(|failure| unreadable(&failure))?;
@@ -179,6 +181,14 @@ fn begin(directory: &Path, asked: &Identity) -> Result<PathBuf, Failure> {
         }
         Err(error) if error.kind() == ErrorKind::NotFound => {}
         Err(error) => return Err(failed(error.to_string())),
+    }
+    let completed = fs::read(directory.join(COMPLETED_NOTE)).unwrap_or_default();
+    if let Ok(completed) = serde_json::from_slice::<Identity>(&completed) {
+        return Err(failed(format!(
+            "the directory is not empty: a restore of {} to {} was already completed there, and matched the archive",
+            completed.archive,
+            time::line(completed.restored())
+        )));
     }
     let mut entries = fs::read_dir(directory).map_err(|error| failed(error.to_string()))?;
     if entries.next().is_some() {

@@ -5,6 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use pitr_failure::Failure;
 use pitr_foundation::cluster::Cluster;
 use pitr_restore_worker::Progress;
 use pitr_restore_worker::restore::Versions;
@@ -43,13 +44,13 @@ pub struct Estimate {
 }
 
 impl Estimate {
-    /// Tries the restore out for some seconds. `target`: the cluster, if there is one already.
+    /// Tries the restore out for some seconds. `target`: the cluster, if there is one already. Also returns why the restore would fail, if the trial shows that.
     pub async fn of(
         plan: &CheckedState,
         versions: Versions,
         temp_dir: &Path,
         target: Option<&Cluster>,
-    ) -> Self {
+    ) -> (Self, Option<Failure>) {
         let space = match target {
             Some(cluster) => StoreSpace::of(cluster).await.ok(),
             None => None,
@@ -80,13 +81,20 @@ impl Estimate {
         let is_known = read > 0 && !matches!(tried, Ok(Err(_)));
         let rate = is_known.then(|| read as f64 / took);
         let most = RestoredBytes::of(plan, versions).most;
-        Estimate {
+        let failure = match tried {
+            // The restore would begin again with another snapshot.
+            Ok(Err(failure)) => Some(failure).filter(|_| !plan.found_damaged_snapshot()),
+            Ok(Ok(outcome)) => (outcome.report.written == 0).then(|| plan.nothing_to_read()),
+            Err(_) => None,
+        };
+        let estimate = Estimate {
             regions,
             mb_per_second: rate.map(|rate| rate / 1e6),
             seconds: rate.map(|rate| all as f64 / rate),
             bytes_per_store: space.as_ref().map(|space| space.share(most)),
             target: space,
             workers: workers.into_iter().collect(),
-        }
+        };
+        (estimate, failure)
     }
 }

@@ -21,6 +21,7 @@
 pub mod archived_volumes;
 mod balance;
 pub mod checks;
+pub mod completion;
 pub mod delegation;
 pub mod directory;
 pub mod estimate;

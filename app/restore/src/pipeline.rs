@@ -52,6 +52,7 @@ pub struct Job {
 }
 
 /// What is restored.
+#[derive(Clone)]
 #[allow(clippy::large_enum_variant, reason = "there is one for each restore")]
 pub enum Source {
     /// A log up to a moment, or one volume of it.
@@ -93,6 +94,8 @@ pub struct Options {
     pub verification: Method,
     /// The caller has checked the target, so only the ledger repeats that, before the first write.
     pub was_found_empty: bool,
+    /// The caller has more to do, and then calls [`completion::record`](super::completion::record).
+    pub defers_completion: bool,
 }
 
 impl Default for Options {
@@ -107,6 +110,7 @@ impl Default for Options {
             versions: Versions::Newest,
             verification: Method::default(),
             was_found_empty: false,
+            defers_completion: false,
         }
     }
 }
@@ -166,12 +170,30 @@ pub struct Preview {
     pub plan: CheckedState,
     /// Why the restore would be refused.
     pub refusal: Option<Failure>,
+    /// The target, if one was given.
+    pub cluster: Option<Cluster>,
 }
 
-/// Plans a restore, also one that would be refused for gaps.
-pub async fn preview(mut source: LogSource, options: &Options) -> Result<Preview, Failure> {
+/// Plans a restore, also one that would be refused for gaps, and checks its target as [`run`] does.
+pub async fn preview(
+    mut source: LogSource,
+    target: Option<&TargetCluster>,
+    options: &Options,
+    events: &dyn Fn(Event<'_>),
+) -> Result<Preview, Failure> {
     let accepts_gaps = std::mem::replace(&mut source.policy.accept_gaps, true);
-    let mut plan = source.open().await?;
+    let (mut plan, cluster, checked) = match target {
+        Some(target) => {
+            let planned = plan(&Source::Log(Box::new(source)), target).await?;
+            let checked = admit(&planned, target, options, events).await.map(drop);
+            (planned.plan, Some(planned.cluster), checked)
+        }
+        None => {
+            let plan = source.open().await?;
+            let checked = refuse_nothing(&plan, options).await;
+            (plan, None, checked)
+        }
+    };
     if may_have_schema(&plan)
         && let Err(failure) = plan.examine_ddl(&options.temp_dir).await
     {
@@ -182,9 +204,13 @@ pub async fn preview(mut source: LogSource, options: &Options) -> Result<Preview
     }
     let refusal = match plan.refuse_gaps() {
         Err(missing) if !accepts_gaps => Some(missing),
-        _ => refuse_nothing(&plan, options).await.err(),
+        _ => checked.err(),
     };
-    Ok(Preview { plan, refusal })
+    Ok(Preview {
+        plan,
+        refusal,
+        cluster,
+    })
 }
 
 /// Runs a restore. An error means that not everything was written, and its effect states what the target holds.
@@ -223,7 +249,7 @@ pub async fn run(job: Job, events: &dyn Fn(Event<'_>)) -> Result<Restored, Failu
     if written.finishes {
         registration.complete(written.volume_id.clone()).await;
     }
-    if plan.volume.is_none() {
+    if plan.volume.is_none() && !options.defers_completion {
         ledger::complete(&cluster, &Identity::of(&plan, options.versions)).await;
     }
     registration.leave().await;
@@ -318,6 +344,23 @@ async fn plan(source: &Source, target: &TargetCluster) -> Result<Planned, Failur
 
 /// Reports what is known of the plan, and checks the target.
 async fn prepare(
+    planned: &Planned,
+    target: &TargetCluster,
+    options: &Options,
+    events: &dyn Fn(Event<'_>),
+) -> Result<Option<VolumeRestore>, Failure> {
+    let plan = &planned.plan;
+    if let Some(raw_keys) = plan.log.as_ref().and_then(|log| log.raw_keys.as_ref()) {
+        events(Event::RawKeysMissing(raw_keys));
+    }
+    for warning in plan.warnings().iter().filter(|it| !it.is_accepted_risk()) {
+        events(Event::Warning(&warning.to_string()));
+    }
+    admit(planned, target, options, events).await
+}
+
+/// Every check before the first write.
+async fn admit(
     Planned {
         plan,
         cluster,
@@ -341,16 +384,6 @@ async fn prepare(
             is_resumed: origin.is_some(),
             identity: begun.or(Some(identity.clone())),
         });
-    }
-    if let Some(raw_keys) = plan.log.as_ref().and_then(|log| log.raw_keys.as_ref()) {
-        events(Event::RawKeysMissing(raw_keys));
-    }
-    for warning in plan
-        .warnings()
-        .iter()
-        .filter(|warning| !warning.is_accepted_risk())
-    {
-        events(Event::Warning(&warning.to_string()));
     }
     check_target(plan, &identity, cluster, volume.as_ref(), options, events).await?;
     refuse_nothing(plan, options).await?;

@@ -300,6 +300,7 @@ impl Registration {
             process: ProcessName::own(),
             whole,
             identity: volume.identity.clone(),
+            completion: None,
         };
         self.write_if_alone(vec![origin.put(&volume.rename.to)])
             .await

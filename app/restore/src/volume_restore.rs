@@ -5,7 +5,7 @@
 //! ([`super::volume_removal`]). Logs that cover the keys are informed first ([`super::ingest_notes`]).
 
 use pitr_authority::process::ProcessName;
-use pitr_cluster::etcd::op;
+use pitr_cluster::etcd::{compare, op};
 use pitr_cluster::tasks::imports;
 use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
@@ -16,6 +16,7 @@ use pitr_storage::cloud::CloudAccess;
 use pitr_timeline::VolumeRename;
 use serde::{Deserialize, Serialize};
 
+use super::completion::Completion;
 use super::identity::{Identity, Subject};
 use super::volume_use::changed_counter;
 
@@ -78,9 +79,33 @@ pub struct VolumeOrigin {
     /// The restore; absent if an older version began it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub identity: Option<Identity>,
+    /// Its result; absent until it has ended.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub completion: Option<Completion>,
 }
 
 impl VolumeOrigin {
+    /// Adds the result to the origin of a volume that is whole.
+    pub(super) async fn record(
+        cluster: &Cluster,
+        volume: &str,
+        completion: Completion,
+    ) -> Result<(), Failure> {
+        let key = key_of(volume);
+        let Some(stored) = cluster.etcd.get(key.as_bytes()).await? else {
+            return Ok(());
+        };
+        let mut origin: Self = serde_json::from_slice(&stored.value).map_err(Failure::internal)?;
+        origin.completion = origin.whole.is_some().then_some(completion);
+        // Its removal may have begun meanwhile.
+        let unchanged = compare::unchanged(key, stored.mod_revision);
+        cluster
+            .etcd
+            .txn(vec![unchanged], vec![origin.put(volume)])
+            .await?;
+        Ok(())
+    }
+
     /// Reads where the volume of this name comes from; `None` if it was not restored.
     pub async fn read(cluster: &Cluster, volume: &str) -> Result<Option<Self>, Failure> {
         let found = cluster.etcd.get(key_of(volume).as_bytes()).await?;

@@ -291,7 +291,7 @@ pub async fn release(archive: &Archive, name: &str) -> Result<(), Failure> {
         check_name(name)?;
         return Err(Failure::new(
             Code::ObjectNotFound,
-            format!("there is no pin named {name}"),
+            format!("there is no pin named {name}: it was released already, has expired, or never existed"),
         )
         .at(&archive.info.uri)
         .action(advice![command!["keep", Archive], " lists the pins"]));

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use pitr_failure::{Code, Failure};
+use pitr_failure::{Code, Failure, advice, command};
 use pitr_format::{EncodedRange, Ts};
 use pitr_foundation::cluster::raw_keys::RawKeys;
 use pitr_foundation::ranges::RawRange;
@@ -94,7 +94,19 @@ impl RestorePlan {
     /// The failure of a reader that would get nothing: that must not look like a success.
     pub fn nothing_to_read(&self) -> Failure {
         let what = format!("the archive holds no data at {}", time::line(self.restored));
-        Failure::new(Code::NothingToRestore, what).at(&self.slices.uri)
+        let failure = |what| Failure::new(Code::NothingToRestore, what).at(&self.slices.uri);
+        // An empty snapshot does not tell whether the keys were deleted before it.
+        if self.is_empty() || self.log.is_none() {
+            return failure(what);
+        }
+        failure(format!(
+            "{what}: all keys had been deleted, or none was committed yet"
+        ))
+        .action(advice![
+            "choose an earlier point in time, before the deletion; ",
+            command!["diff", Archive, "--since TIME"],
+            " lists the changes with their times"
+        ])
     }
 
     /// Fails if changes are missing, which the policy has accepted.

@@ -60,6 +60,7 @@ mod restore_abort;
 mod restore_checks;
 mod restore_display;
 mod restore_point;
+mod restore_result;
 mod restore_status;
 mod restore_txn;
 mod result_file;
@@ -92,6 +93,7 @@ mod volumes_own;
 mod volumes_recover;
 mod volumes_undelete;
 mod volumes_undo;
+mod wrong_location;
 
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -106,6 +108,7 @@ use pitr_foundation::cluster::rate::Limited;
 
 use self::interrupt::Interrupt;
 use self::reading::reading;
+use self::wrong_location::Locations;
 use pitr_failure::{Code, Exit, Failure};
 use pitr_foundation::time;
 
@@ -289,7 +292,7 @@ enum RestoreVerb {
     Point(Box<restore_point::Args>),
     /// Restore a standalone snapshot into an empty cluster.
     Txn(restore_txn::Args),
-    /// Show the progress of a running or interrupted restore.
+    /// Show the progress or the result of the last restore.
     Status(restore_status::Args),
     /// Abort a restore. Data that it has written remains.
     Abort(restore_status::AbortArgs),
@@ -333,8 +336,10 @@ pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     let matches = program
         .try_get_matches_from_mut(args)
         .inspect(|matches| output::set_arguments(&program, matches));
-    let cli = match matches.and_then(|matches| Cli::from_arg_matches(&matches)) {
-        Ok(cli) => cli,
+    let parsed =
+        matches.and_then(|matches| Ok((Cli::from_arg_matches(&matches)?, Locations::of(&matches))));
+    let (cli, locations) = match parsed {
+        Ok(parsed) => parsed,
         Err(error) if json && error.use_stderr() => return end(Err(misused(&error)), json),
         Err(error) if error.use_stderr() => {
             output::usage_error(&error);
@@ -375,7 +380,7 @@ pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
         Ok(runtime) => runtime,
         Err(error) => return end(Err(Failure::from_error(Code::Internal, &error)), json),
     };
-    let outcome = runtime.block_on(dispatch(cli.verb));
+    let outcome = runtime.block_on(locations.run(Box::pin(dispatch(cli.verb))));
     // Threads that wait for a storage that hangs must not keep the process.
     runtime.shutdown_timeout(Duration::from_secs(1));
     end(outcome, json)

@@ -77,7 +77,13 @@ pub(super) async fn finish_restore(
     let verdict = tokio::select! {
         biased;
         verdict = Box::pin(target.finish()) => verdict,
-        () = stop.clone() => Verdict::unchecked("ended by a signal"),
+        () = stop.clone() => {
+            let mut verdict = Verdict::unchecked("ended by a signal");
+            if plan.volume.is_none() {
+                verdict.problems[0].action = "run the same command again, which completes the restore".into();
+            }
+            verdict
+        }
     };
     restored.is_verified &= verdict.is_verified();
     if restored.problem.is_none() {

@@ -22,7 +22,9 @@ use pitr_restore::proof::Method;
 use pitr_restore::report::{PlanReport, RestoreReport};
 use pitr_restore::staging::Staging;
 use pitr_restore::volume_removal::RemovalPlan;
-use pitr_restore::{Job, Options, Preview, Restored, Source, StopSignal, TargetCluster, preview};
+use pitr_restore::{
+    Event, Job, Options, Preview, Restored, Source, StopSignal, TargetCluster, preview,
+};
 use pitr_restore_worker::restore::Versions;
 use pitr_restore_worker::{Env, Progress};
 use pitr_timeline::plan::RestorePlan;
@@ -39,7 +41,7 @@ use super::reading::reading_until;
 use super::restore_abort::{self, Aborted};
 use super::restore_checks::finish_restore;
 use super::restore_display::{self, Lines};
-use super::{Outcome, output, progress};
+use super::{Outcome, output, progress, restore_result};
 
 /// The longest time between two attempts with `--wait-for-imports`.
 const IMPORT_POLL: Duration = Duration::from_secs(15);
@@ -93,7 +95,7 @@ pub struct Args {
     /// Exit with 0 although the point in time is unproven, as in a log that only BR has run. The result is still not `verified`.
     #[arg(long, hide_short_help = true)]
     accept_doubts: bool,
-    /// Print the plan without writing anything.
+    /// Print the plan and check the target of `-u`, without writing anything. It fails where the restore would.
     #[arg(long)]
     dry_run: bool,
     /// Restore into a new RocksDB directory instead of a cluster: `rocksdb:DIR`. It has the column families and keys of a TiKV store.
@@ -196,6 +198,7 @@ impl WriteArgs {
             keep_counters: self.keep_counters,
             verification: self.verify,
             versions: self.versions(),
+            defers_completion: true,
             ..defaults
         }
     }
@@ -272,10 +275,12 @@ async fn restore(args: Args, stop: StopSignal) -> Outcome {
         };
         return print_directory(&args, restored, may_be_clone);
     }
+    let source = Source::Log(Box::new(source));
+    let versions = args.write.versions();
     let began = Instant::now();
     let mut restored = loop {
         let job = Job {
-            source: Source::Log(Box::new(source.clone())),
+            source: source.clone(),
             target: target_of(&args.pd)?,
             options: options.clone(),
             stop: stop.clone(),
@@ -291,7 +296,11 @@ async fn restore(args: Args, stop: StopSignal) -> Outcome {
                     () = stop.clone() => return Err(interrupted(false, 0)),
                 }
             }
-            restored => break restored?,
+            Err(failure) => {
+                let earlier = restore_result::earlier(&args.pd, &source, versions, failure).await?;
+                return restore_result::print_again(&earlier, args.output, args.accept_doubts);
+            }
+            Ok(restored) => break restored,
         }
     };
     let temp_dir = options.temp_dir;
@@ -299,13 +308,25 @@ async fn restore(args: Args, stop: StopSignal) -> Outcome {
         &mut restored,
         &args.pd,
         temp_dir,
-        args.write.versions(),
+        versions,
         args.accept_doubts,
         &stop,
     )
     .await;
-    if let Some(report) = restored.log_report() {
-        print(&args, &restored, report)?;
+    let result = restored
+        .log_report()
+        .map(|report| (report_text(&args, &restored, &report), report));
+    let output = result
+        .as_ref()
+        .map(|(text, report)| restore_result::output_of(report, text));
+    restore_result::record(&args.pd, &restored, versions, output.transpose()?, &stop).await;
+    if let Some((text, report)) = result {
+        args.output.show(&Printed::Restored(report), || text)?;
+        // Only one failure is printed.
+        let problem = restored.problem.as_ref();
+        if problem.is_some_and(|problem| problem.code != Code::TidbNotVerified) {
+            output::warn_of(ddl_warning(restored.plan.ddl()));
+        }
     }
     if is_only_unproven(restored.problem.as_ref()) && args.volume.is_none() {
         super::protection_advice::print("restored", &args.pd).await;
@@ -419,7 +440,27 @@ fn abort_interrupted(args: &Args) -> Failure {
 async fn show_plan(args: &Args) -> Outcome {
     let (source, options) = args.source().await?;
     let uses_workers = args.delegation().uses_workers(&source);
-    let Preview { plan, refusal } = preview(source, &options).await?;
+    let target = args
+        .pd
+        .is_given()
+        .then(|| target_of(&args.pd))
+        .transpose()?;
+    let show = |event: Event<'_>| match event {
+        Event::Resuming(at) => output::say(&format!(
+            "note: this would resume the restore to {}",
+            time::line(at)
+        )),
+        Event::Warning(warning) => output::say(&format!("WARNING: {warning}")),
+        _ => {}
+    };
+    let previewing = Box::pin(preview(source.clone(), target.as_ref(), &options, &show));
+    let Preview {
+        plan,
+        mut refusal,
+        cluster,
+    } = previewing.await?;
+    // The restore would wait for it.
+    refusal.take_if(|it| it.code == Code::ImportRunning && !args.wait_for_imports.is_zero());
     if let Some(log) = &plan.log
         && let Some(note) = log.raw_keys.as_ref().and_then(RawKeys::note)
     {
@@ -429,21 +470,9 @@ async fn show_plan(args: &Args) -> Outcome {
     if let Some(log) = &plan.log {
         let mut report = PlanReport::new(&plan, log);
         let changes_only = report.changes_only;
-        let target = if args.pd.is_given() {
-            let connected = args.pd.connect().await;
-            connected
-                .inspect_err(|failure| {
-                    output::say(&format!(
-                        "cannot query the free space of the target: {}",
-                        failure.one_line()
-                    ));
-                })
-                .ok()
-        } else {
-            None
-        };
-        let mut estimate =
-            Estimate::of(&plan, options.versions, &options.temp_dir, target.as_ref()).await;
+        let (mut estimate, failure) =
+            Estimate::of(&plan, options.versions, &options.temp_dir, cluster.as_ref()).await;
+        refusal = refusal.or(failure);
         if !uses_workers {
             estimate.workers.clear();
         }
@@ -457,16 +486,24 @@ async fn show_plan(args: &Args) -> Outcome {
         args.output.show(&Printed::Plan(report), || text)?;
         output::warn_of(ddl_warning(plan.ddl()));
         output::say("dry run: nothing was written");
-        if target.is_some() {
-            output::say(
-                "note: only the free space of the target was checked; the restore also requires that it is empty",
-            );
+        if target.is_none() {
+            output::say("note: no target was checked; to check one, specify `-u`");
         }
         if changes_only {
             output::say("WARNING: changes only: data from before the log's start would be missing");
         }
     }
-    refusal.map_or(Ok(Exit::Ok), Err)
+    let problem = match refusal {
+        Some(refusal) if target.is_some() => {
+            let source = Source::Log(Box::new(source));
+            let earlier = restore_result::earlier(&args.pd, &source, options.versions, refusal);
+            restore_result::problem_of(&earlier.await?, args.accept_doubts)
+        }
+        refusal => refusal.or(plan.trust(Purpose::Keys).require().err()),
+    };
+    problem.map_or(Ok(Exit::Ok), |problem| {
+        Err(problem.effect("nothing was written"))
+    })
 }
 
 fn plan_text(plan: &RestorePlan, verbose: bool) -> String {
@@ -593,7 +630,7 @@ fn is_only_unproven(problem: Option<&Failure>) -> bool {
     problem.is_none_or(|problem| problem.code == Code::Unproven)
 }
 
-fn print(args: &Args, restored: &Restored, report: RestoreReport) -> Result<(), Failure> {
+fn report_text(args: &Args, restored: &Restored, report: &RestoreReport) -> String {
     let trust = restored.plan.trust(Purpose::Keys);
     let is_of_snapshot = |gap: &Gap| matches!(gap.cause, Cause::DoubtfulSnapshot(_));
     let verified = match (report.verified, report.changes_only) {
@@ -618,12 +655,5 @@ fn print(args: &Args, restored: &Restored, report: RestoreReport) -> Result<(), 
         text = format!("{counters}\nskipped:     {older} older versions\n{text}");
     }
     text.push_str(&repair_text(report.tidb.as_ref()));
-    args.output.show(&Printed::Restored(report), || text)?;
-
-    // Only one failure is printed.
-    let problem = restored.problem.as_ref();
-    if problem.is_some_and(|problem| problem.code != Code::TidbNotVerified) {
-        output::warn_of(ddl_warning(restored.plan.ddl()));
-    }
-    Ok(())
+    text
 }

@@ -55,6 +55,18 @@ pub(super) struct Aborted {
 /// Runs `restore status`.
 pub async fn run(args: Args) -> Outcome {
     let cluster = args.pd.connect().await?;
+    if let Some((progress, completion)) = RestoreProgress::read_completed(&cluster).await? {
+        args.output.show(&progress, || {
+            format!(
+                "archive:   {}\nrestored:  to {}\nstarted:   {}\nstate:     {}",
+                progress.archive,
+                progress.restored.local,
+                progress.began.local,
+                completion.summary()
+            )
+        })?;
+        return completion.problem().map_or(Ok(Exit::Ok), Err);
+    }
     let progress = RestoreProgress::read(&cluster).await?;
     args.output
         .show(&progress, || text(&progress, args.output.verbose))?;

@@ -15,13 +15,13 @@ use pitr_restore_worker::Env;
 use pitr_restore_worker::base::Base;
 use pitr_timeline::base;
 
-use super::Outcome;
 use super::args::{OutputArgs, PdArgs, StorageArgs};
 use super::interrupt::Interrupt;
 use super::key_args::SnapshotKeyArgs;
 use super::restore_checks::finish_restore;
 use super::restore_display::{self, Lines};
 use super::restore_point::{WriteArgs, result_text, target_of, with_method};
+use super::{Outcome, restore_result};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -65,8 +65,10 @@ pub async fn run(args: Args) -> Outcome {
         () = stop.clone() => return Err(interrupted(false, 0)),
     };
     let env = Env::system(MemoryBudget::new(args.memory.get()));
+    let source = Source::Snapshot(base, env);
+    let versions = args.write.versions();
     let job = Job {
-        source: Source::Snapshot(base, env),
+        source: source.clone(),
         target: target_of(&args.pd)?,
         options: Options {
             snapshot_access,
@@ -75,20 +77,24 @@ pub async fn run(args: Args) -> Outcome {
         stop: stop.clone(),
     };
     let temp_dir = job.options.temp_dir.clone();
-    let mut restored = restore_display::run(job, Lines::None).await?;
-    finish_restore(
-        &mut restored,
-        &args.pd,
-        temp_dir,
-        args.write.versions(),
-        false,
-        &stop,
-    )
-    .await;
-    if let Some(mut report) = restored.snapshot_report() {
+    let mut restored = match restore_display::run(job, Lines::None).await {
+        Ok(restored) => restored,
+        Err(failure) => {
+            let earlier = restore_result::earlier(&args.pd, &source, versions, failure).await?;
+            return restore_result::print_again(&earlier, args.output, false);
+        }
+    };
+    finish_restore(&mut restored, &args.pd, temp_dir, versions, false, &stop).await;
+    let result = restored.snapshot_report().map(|mut report| {
         report.verified &= restored.is_verified;
-        args.output
-            .show(&report, || text(&report, args.output.verbose))?;
+        (text(&report, args.output.verbose), report)
+    });
+    let output = result
+        .as_ref()
+        .map(|(text, report)| restore_result::output_of(report, text));
+    restore_result::record(&args.pd, &restored, versions, output.transpose()?, &stop).await;
+    if let Some((text, report)) = result {
+        args.output.show(&report, || text)?;
     }
     restore_display::end(restored)
 }

@@ -122,7 +122,9 @@ fn a_volume_of_yesterday_stands_beside_the_living_one_and_its_log_knows_that_it_
         scan(source, RANGE_OF_B)["digest"],
         scan(&elsewhere, RANGE_OF_B)["digest"]
     );
-    bring_back(source, archive, &["--restored-ts", &at]).fails_with(11, &["PITR1505"]);
+    let again = bring_back(source, archive, &["--restored-ts", &at]);
+    assert_eq!(again.json()["verified"], true);
+    assert!(again.stderr.contains("already completed and verified"));
 
     // Until a snapshot has it, the log is not the whole cluster any more.
     client.put(b"other", b"2");
@@ -436,7 +438,9 @@ fn a_log_of_some_keys_comes_back_into_a_cluster_that_is_used_for_others() {
     );
     assert_eq!(others(), before, "not even their counters");
     assert_eq!(scan(&target, RANGE_OF_B)["keys"], 62);
-    target.run(&restore).fails_with(11, &["PITR1505"]);
+    let again = target.run(&restore);
+    assert_eq!(again.json()["verified"], true);
+    assert!(again.stderr.contains("already completed and verified"));
 
     // A snapshot of some keys too.
     let (storage, another) = (Storage::new(), Cluster::start());
@@ -447,7 +451,9 @@ fn a_log_of_some_keys_comes_back_into_a_cluster_that_is_used_for_others() {
     let restore = ["restore", "txn", "-s", &alone, "--json"];
     assert_eq!(another.run(&restore).json()["verified"], true);
     assert_eq!(scan(&another, "61FD:61FE")["digest"], before[0]);
-    another.run(&restore).fails_with(11, &["PITR1505"]);
+    let again = another.run(&restore);
+    assert_eq!(again.json()["verified"], true);
+    assert!(again.stderr.contains("already completed and verified"));
 }
 
 /// PD splits at the bounds of a region label while the restore asks for the same split.

@@ -134,7 +134,7 @@ fn a_harmed_meta_is_damage_to_whoever_needs_all_of_them() {
                 ("archive stat", all),
                 ("archive cat OBJECT", cat),
                 ("verify data", all),
-                ("restore point --dry-run", all),
+                ("restore point --dry-run --accept-doubts", all),
                 ("log metadata", EITHER),
             ],
         );
@@ -155,7 +155,7 @@ fn a_harmed_head_never_becomes_a_window() {
                 ("archive ls", FINE),
                 ("archive cat OBJECT", cat),
                 ("log metadata", head),
-                ("restore point --dry-run", head),
+                ("restore point --dry-run --accept-doubts", head),
             ],
         );
     }
@@ -174,7 +174,7 @@ fn a_harmed_checkpoint_is_never_taken_for_a_time() {
             &[
                 ("archive cat OBJECT", cat),
                 // It is passed over with a warning, and then nothing bounds the log.
-                ("restore point --dry-run", GONE),
+                ("restore point --dry-run --accept-doubts", GONE),
                 ("log metadata", FINE),
             ],
         );
@@ -192,7 +192,7 @@ fn a_harmed_proof_of_an_empty_begin_is_no_proof() {
         check(
             &|_| "tikv-pitr/start.json".to_owned(),
             harm,
-            &[("restore point --dry-run", codes)],
+            &[("restore point --dry-run --accept-doubts", codes)],
         );
     }
 }
@@ -219,7 +219,10 @@ fn strange_objects_beside_the_log_stop_nobody() {
     let after = run(&archive, "archive stat").json();
     assert_eq!(before["total"], after["total"]);
     assert_eq!(before["recoverable"], after["recoverable"]);
-    assert_eq!(run(&archive, "restore point --dry-run").code, 0);
+    assert_eq!(
+        run(&archive, "restore point --dry-run --accept-doubts").code,
+        0
+    );
 }
 
 /// A `.ts` of another store with a later time makes holes restorable; an earlier one must not win.
@@ -235,6 +238,6 @@ fn the_bound_of_the_window_is_the_largest_checkpoint_that_can_be_read() {
     let report = run(&archive, "log metadata").json();
     assert_eq!(report["max"]["tso"], archive.end_ts);
     assert!(report["warnings"].to_string().contains("2.ts"), "{report}");
-    let plan = run(&archive, "restore point --dry-run").json();
+    let plan = run(&archive, "restore point --dry-run --accept-doubts").json();
     assert_eq!(plan["restored"]["tso"], archive.end_ts);
 }

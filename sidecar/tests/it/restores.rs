@@ -222,7 +222,10 @@ fn a_full_target_is_refused_before_anything_is_written_and_a_plan_says_what_it_n
     assert_eq!(alone["estimate"]["target"], serde_json::Value::Null);
 
     let full = Cluster::start_with(|config| config.free_space = Some(1000));
-    let estimate = full.run(&dry_run).json()["estimate"].clone();
+    let refused = full.run(&dry_run);
+    refused.fails_with(11, &["PITR1524"]);
+    let plan: serde_json::Value = serde_json::from_str(&refused.stdout).unwrap();
+    let estimate = &plan["estimate"];
     assert!(
         estimate["bytes_per_store"].as_u64() > Some(1000),
         "{estimate}"

@@ -131,10 +131,11 @@ fn a_killed_restore_is_resumed_by_the_same_command_and_its_regions_are_spread() 
     assert!(resumed.stderr.contains("resuming"), "{}", resumed.stderr);
     source.assert_restored(&target, &resumed.json());
     assert!(Client::of(&target).regions().len() >= REGIONS);
-    let none = target.run(&["restore", "status"]);
-    none.fails_with(10, &["PITR1521"]);
-    let again = target.run(&["restore", "txn", "-s", &url]);
-    again.fails_with(11, &["PITR1505"]);
+    assert_eq!(status(&target).unwrap()["verified"], true);
+    let abort = target.run(&["restore", "abort", "--yes"]);
+    abort.fails_with(10, &["PITR1521"]);
+    let again = target.run(&["restore", "txn", "--json", "-s", &url]);
+    assert_eq!(again.json(), resumed.json());
 }
 
 #[test]

@@ -314,7 +314,9 @@ fn a_snapshot_alone_is_restored_and_a_damaged_one_is_refused_before_anything_is_
     let target = Cluster::start();
     assert_eq!(target.run(&verb).json()["verified"], true);
     assert_eq!(target.scan_digest(at), source.scan_digest(at));
-    target.run(&verb).fails_with(11, &["PITR1505"]);
+    let again = target.run(&verb);
+    assert_eq!(again.json()["verified"], true);
+    assert!(again.stderr.contains("already completed and verified"));
 
     let store = std::fs::read_dir(base.dir().join("1")).unwrap();
     let file = store.map(|file| file.unwrap().path()).next().unwrap();

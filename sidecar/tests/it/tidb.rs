@@ -119,7 +119,9 @@ fn a_logged_job_is_verified_and_an_ingested_index_gets_its_sql() {
     assert!(ran.stdout.contains(drop_index), "{}", ran.stdout);
 
     let url = archive.url();
-    let plan = tikv_pitr(&["restore", "point", "-s", &url, "--dry-run", "--json"]).json();
+    let dry_run = tikv_pitr(&["restore", "point", "-s", &url, "--dry-run", "--json"]);
+    dry_run.fails_with(23, &["PITR1529"]);
+    let plan: serde_json::Value = serde_json::from_str(&dry_run.stdout).unwrap();
     assert!(plan["tidb"]["repair_sql"].to_string().contains(drop_index));
 }
 

@@ -20,6 +20,7 @@ fn plan(archive: &GoldenArchive, point: &str, variables: &[(&str, &Path)]) -> Ra
             "restore",
             "point",
             "--dry-run",
+            "--accept-doubts",
             "--json",
             "--log-only",
             "-s",

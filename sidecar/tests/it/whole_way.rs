@@ -141,7 +141,7 @@ fn a_restore_of_the_changes_alone_says_that_older_data_is_missing_and_how_it_com
         restored.stderr
     );
     // What is in the way is not what should come first.
-    let again = target.run(&[&restore[..], &["--log-only"]].concat());
+    let again = target.run(&[&restore[..], &["--log-only", "--versions", "all"]].concat());
     again.fails_with(11, &["PITR1505", "`--snapshot URL`"]);
     let text = Cluster::start().run(&[&restore[..], &["--log-only"]].concat());
     assert!(
@@ -194,5 +194,14 @@ fn an_archive_that_a_real_tikv_wrote_is_restored_to_its_scan() {
     assert_eq!(restored["records_written"], selected(&restored));
     target
         .run(&["restore", "point", "-s", &archive.url()])
-        .fails_with(11, &["not empty", "nothing was written"]);
+        .fails_with(23, &["already completed, but not verified", "PITR1539"]);
+    let accepted = target.run(&[
+        "restore",
+        "point",
+        "-s",
+        &archive.url(),
+        "--accept-doubts",
+        "--json",
+    ]);
+    assert_eq!(accepted.json()["verified"], false);
 }

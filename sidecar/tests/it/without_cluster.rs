@@ -139,7 +139,14 @@ fn a_plan_is_printed_without_a_target_and_a_time_outside_of_the_window_is_refuse
     let archive = GoldenArchive::with_head("log-basic").proven_empty();
     let restore = |args: &[&str]| {
         let url = archive.url();
-        let mut all = vec!["restore", "point", "-s", &url, "--dry-run"];
+        let mut all = vec![
+            "restore",
+            "point",
+            "-s",
+            &url,
+            "--dry-run",
+            "--accept-doubts",
+        ];
         all.extend(args);
         tikv_pitr(&all)
     };
@@ -168,10 +175,5 @@ fn an_archive_that_is_not_proven_to_begin_empty_needs_log_only() {
     tikv_pitr(&["restore", "point", "-s", &url, "--dry-run"])
         .fails_with(2, &["--log-only", "snapshot create"]);
     let forced = tikv_pitr(&["restore", "point", "-s", &url, "--dry-run", "--log-only"]);
-    assert_eq!(forced.code, 0, "{}", forced.stderr);
-    assert!(
-        forced.stderr.contains("WARNING: changes only"),
-        "{}",
-        forced.stderr
-    );
+    forced.fails_with(23, &["WARNING: changes only", "PITR1539"]);
 }

@@ -162,8 +162,8 @@ class AcrossDdl(WithTikv):
         self.assertEqual(done.returncode, code, done.stderr)
         return done
 
-    def dry_run(self, at: int) -> Any:
-        return json.loads(self.restore(at, "--dry-run", "--json").stdout)["tidb"]
+    def dry_run(self, at: int, code: int = 23) -> Any:
+        return json.loads(self.restore(at, "--dry-run", "--json", code=code).stdout)["tidb"]
 
     def assert_restored(self, target: TidbCluster, expected: dict[str, Any]) -> None:
         self.assertEqual(contents(target), expected)
@@ -182,7 +182,7 @@ class AcrossDdl(WithTikv):
         self.assertEqual([job["statement"] for job in report["running_jobs"]], ["ALTER TABLE shop.blocked ADD COLUMN late INT"])
         before = report["before_running_jobs"]["tso"]
         self.assertTrue(earlier <= before < at)
-        self.assertEqual(self.dry_run(before), {"incomplete_indexes": [], "repair_sql": [], "running_jobs": [], "doubts": []})
+        self.assertEqual(self.dry_run(before, code=0), {"incomplete_indexes": [], "repair_sql": [], "running_jobs": [], "doubts": []})
         self.assertIn("ADD COLUMN late", self.restore(at, "--to", f"rocksdb:{self.place.path('running')}", code=23).stderr)
 
     def check_ingested(self, expected: dict[str, Any], expected_definitions: dict[str, list[str]], at: int, has_sidecar: bool) -> None:

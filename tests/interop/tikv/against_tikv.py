@@ -294,7 +294,7 @@ class ExistingData(WithTikv):
         br.run("restore", "txn", "--storage", copy, self.ANY_VERSION, timeout=600)
         self.assertEqual(TxnClient(target.pd).checksum(ts), expected)
         with self.assertRaisesRegex(Exception, "PITR1505"):
-            target.restore(self.archive("log"), ts, "--log-only")
+            target.restore(self.archive("log"), ts, "--log-only", "--versions", "all")
 
     def test_a_living_cluster_comes_back_from_its_snapshot_and_the_log(self):
         self.start(stores=3)

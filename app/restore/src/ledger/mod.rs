@@ -27,6 +27,7 @@ use pitr_restore_worker::restore::Partition;
 use serde::{Deserialize, Serialize};
 
 use super::checks;
+use super::completion::Completion;
 use super::identity::Identity;
 pub use backlog::Backlog;
 pub(super) use done::Done;
@@ -55,6 +56,9 @@ pub(crate) struct Plan {
     /// Bytes of all partitions.
     bytes: u64,
     is_complete: bool,
+    /// The result of a complete restore. Older versions and standbys record none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub completion: Option<Completion>,
 }
 
 impl Plan {
@@ -76,6 +80,12 @@ impl Plan {
     pub async fn read_unfinished(cluster: &Cluster) -> Result<Option<Self>, Failure> {
         let plan = Plan::read(cluster).await?;
         Ok(plan.filter(|plan| !plan.is_complete))
+    }
+
+    /// Reads the plan of the last restore if that is complete.
+    pub async fn read_complete(cluster: &Cluster) -> Result<Option<Self>, Failure> {
+        let plan = Plan::read(cluster).await?;
+        Ok(plan.filter(|plan| plan.is_complete))
     }
 
     /// Processes that are registered for the restore. One that died stays for up to three minutes.
@@ -123,7 +133,7 @@ pub(super) async fn unfinished(cluster: &Cluster) -> Result<(Identity, Vec<Parti
 /// Marks a restore as complete, and forgets what was only needed to resume it. Others that work on it still read what each
 /// partition has; the last one removes that. If PD does not take it, the next restore into an empty cluster replaces it.
 pub(super) async fn complete(cluster: &Cluster, identity: &Identity) {
-    if let Err(failure) = forget(cluster, identity).await {
+    if let Err(failure) = forget(cluster, identity, 1, None).await {
         tracing::warn!(
             reason = failure.one_line(),
             "cannot record in PD that the restore is complete"
@@ -131,17 +141,40 @@ pub(super) async fn complete(cluster: &Cluster, identity: &Identity) {
     }
 }
 
-async fn forget(cluster: &Cluster, identity: &Identity) -> Result<(), Failure> {
+/// [`complete`] with a result, for a process that is no longer registered.
+pub(super) async fn record(
+    cluster: &Cluster,
+    identity: &Identity,
+    completion: Completion,
+) -> Result<(), Failure> {
+    forget(cluster, identity, 0, Some(completion)).await
+}
+
+/// Removes what was kept for a process that has only helped, and is no longer registered.
+pub(super) async fn clean_up(cluster: &Cluster, identity: &Identity) -> Result<(), Failure> {
+    match Plan::read_complete(cluster).await? {
+        Some(_) => forget(cluster, identity, 0, None).await,
+        None => Ok(()),
+    }
+}
+
+async fn forget(
+    cluster: &Cluster,
+    identity: &Identity,
+    own_registrations: usize,
+    completion: Option<Completion>,
+) -> Result<(), Failure> {
     let plan = Plan::read(cluster).await?;
     let Some(plan) = plan.filter(|plan| plan.is_of(identity)) else {
         return Ok(());
     };
     let mut folders = vec!["bounds/", "taken/", "finishing"];
-    if plan.workers(cluster).await? <= 1 {
+    if plan.workers(cluster).await? <= own_registrations {
         folders.extend(["done/", UNPROVEN]);
     }
     let plan = Plan {
         is_complete: true,
+        completion: completion.or(plan.completion),
         ..plan
     };
     let text = json::encode(&plan);

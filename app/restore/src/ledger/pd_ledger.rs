@@ -188,6 +188,7 @@ impl<'a> PdLedger<'a> {
             partitions: partitions.len(),
             bytes: partitions.iter().map(|partition| partition.bytes).sum(),
             is_complete: false,
+            completion: None,
         };
         let folders = ["done/", "taken/", UNPROVEN, "finishing"]
             .into_iter()

@@ -13,6 +13,9 @@ use tokio::time::sleep;
 
 use super::done::Done;
 use super::{PLAN, PREFIX, Plan};
+use crate::completion::Completion;
+use crate::last::LastRestore;
+use crate::volume_restore::VolumeOrigin;
 
 /// How often those are looked at who still work on a restore that was given up.
 const WORKERS_CHECKED_EVERY: Duration = Duration::from_millis(500);
@@ -38,6 +41,12 @@ pub struct RestoreProgress {
     pub done: f64,
     /// Seconds until the end if it continues as it did since it began; null before the first part is done.
     pub seconds_left: Option<f64>,
+    /// When it ended; absent while it is running or interrupted.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub completed: Option<time::Shown>,
+    /// Whether it was verified then; absent while it is running or interrupted.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub verified: Option<bool>,
 }
 
 impl RestoreProgress {
@@ -67,7 +76,44 @@ impl RestoreProgress {
             bytes_written: written,
             done,
             seconds_left: (done > 0.0).then(|| elapsed * (1.0 - done) / done),
+            completed: None,
+            verified: None,
         })
+    }
+
+    /// Looks at the last restore, if it has ended with a result.
+    pub async fn read_completed(cluster: &Cluster) -> Result<Option<(Self, Completion)>, Failure> {
+        let Some(last) = LastRestore::read(cluster).await? else {
+            return Ok(None);
+        };
+        let (completion, began_ts, partitions) = match (&last.volume, Plan::read(cluster).await?) {
+            (_, Some(plan)) if !plan.is_complete => return Ok(None),
+            (Some(volume), _) => {
+                let origin = VolumeOrigin::read(cluster, volume).await?;
+                (origin.and_then(|it| it.completion), last.began_ts, 1)
+            }
+            (None, Some(plan)) => (plan.completion, plan.began_ts, plan.partitions),
+            (None, None) => return Ok(None),
+        };
+        let Some(completion) = completion else {
+            return Ok(None);
+        };
+        let output = completion.output.as_ref();
+        let written = output.and_then(|output| output.document["bytes_written"].as_u64());
+        let progress = RestoreProgress {
+            restored: time::show(Ts::new(last.restored_ts)),
+            archive: last.archive,
+            began: time::show(Ts::new(began_ts)),
+            processes: 0,
+            partitions,
+            partitions_done: partitions,
+            bytes_written: written.unwrap_or(0),
+            done: 1.0,
+            seconds_left: Some(0.0),
+            completed: Some(time::show(completion.completed())),
+            verified: Some(completion.is_verified),
+        };
+        Ok(Some((progress, completion)))
     }
 }
 
