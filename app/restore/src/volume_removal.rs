@@ -39,7 +39,7 @@ pub struct RemovalPlan {
 /// Checks what would be removed. Fails if no volume was restored to this name, if another one has it now, or if it is mounted.
 pub async fn plan(cluster: &Cluster, volume: &str) -> Result<RemovalPlan, Failure> {
     let Some(origin) = VolumeOrigin::read(cluster, volume).await? else {
-        let what = format!("no volume was restored to {volume:?}");
+        let what = format!("no volume was restored to {volume:?}, or it has been removed already");
         return Err(Failure::new(Code::NothingToAbort, what));
     };
     // It is empty where the settings could not be read at the end of the restore.

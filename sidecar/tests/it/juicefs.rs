@@ -140,15 +140,17 @@ fn a_log_without_a_volume_in_its_ranges_is_started_without_the_note() {
 }
 
 #[test]
-fn where_pd_has_gc_states_a_volume_needs_no_note() {
+fn where_pd_has_gc_states_a_volume_needs_the_gc_driver() {
     let cluster = Cluster::start_with(|config| config.gc_states = true);
     put_volume(&Client::of(&cluster));
     let report = cluster.log_start(&Storage::new().url()).json();
     let found = notes(&report);
     assert!(
-        !found.iter().any(|note| note.contains("gc-interval")),
+        found.iter().any(|note| note.contains("gc-driver.enable")),
         "{found:?}"
     );
+    let checked = cluster.run(&["check"]).stdout;
+    assert!(checked.contains("JuiceFS cannot advance it"), "{checked}");
 }
 
 #[test]

@@ -69,7 +69,7 @@ fn files_with_a_mistake() -> Vec<(String, &'static str)> {
             "pd-endpoints",
         ),
         (
-            "pd-endpoints = \"127.0.0.1:1\"\nstore-id = 1\n".to_owned(),
+            "pd-endpoints = 2379\nstore-id = 1\n".to_owned(),
             "pd-endpoints",
         ),
         (format!("{pd}source = \"cdc\"\n"), "store-id"),
