@@ -6,6 +6,7 @@ pub mod json;
 pub mod juicefs;
 pub mod listing;
 pub mod logins;
+pub mod object_versions;
 pub mod plural;
 pub mod ranges;
 pub mod size;

@@ -4,8 +4,10 @@ use std::time::Duration;
 
 use indicatif::HumanCount;
 use pitr_failure::Exit;
+use pitr_foundation::object_versions::{self, Versions};
 use pitr_foundation::plural::counted;
 use pitr_foundation::storage::quoted;
+use pitr_foundation::storage_url::environment;
 use pitr_timeline::archive_cost::{ArchiveCost, Confidence, LongTermCost, Price, Rates};
 use pitr_timeline::daily_work::DailyWork;
 
@@ -60,6 +62,12 @@ pub async fn run(args: Args) -> Outcome {
     bar.finish_and_clear();
     let cost = cost?;
     args.output.show(&cost, || text(&cost))?;
+    if let Some(versions) = Versions::of(args.storage.storage.location()?, &environment()).await {
+        output::warn_of([format!(
+            "{versions}, and no figure includes old versions: {}",
+            object_versions::ADVICE
+        )]);
+    }
     Ok(Exit::Ok)
 }
 

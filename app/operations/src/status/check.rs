@@ -17,6 +17,7 @@ use pitr_foundation::cluster::members::{self, Member, StoreStatus};
 use pitr_foundation::cluster::task_state::StateOnStore;
 use pitr_foundation::cluster::{Cluster, reachability, store_metrics, tidb};
 use pitr_foundation::juicefs::kept::Reach;
+use pitr_foundation::object_versions::{self, Versions};
 use pitr_foundation::ranges::RawRange;
 use pitr_foundation::source::Source;
 use pitr_foundation::{storage, tikv_version, time};
@@ -426,7 +427,11 @@ impl Tasks {
                 match open_archive(&info, clouds).await {
                     Ok(storage) => {
                         of_archive(report, task, now);
-                        of_storage(report, &storage).await;
+                        let is_reached = of_storage(report, &storage).await;
+                        let place = clouds.complete(info.storage.clone().unwrap_or_default());
+                        if is_reached && let Ok(location) = Location::from_backend(&place) {
+                            of_versions(report, &location, clouds).await;
+                        }
                     }
                     Err(failure) => report.failed(&task.storage, &failure),
                 }
@@ -651,7 +656,11 @@ fn describe_proof(outcome: &str, at: &time::Shown) -> String {
 
 async fn of_place(report: &mut Report, location: &Location, clouds: &CloudAccess) {
     match clouds.open_existing(location) {
-        Ok(storage) => of_storage(report, &storage).await,
+        Ok(storage) => {
+            if of_storage(report, &storage).await {
+                of_versions(report, location, clouds).await;
+            }
+        }
         Err(error) if error.is_not_found() => of_missing_directory(report, location),
         Err(error) => report.failed("storage", &error.into()),
     }
@@ -682,11 +691,26 @@ fn of_missing_directory(report: &mut Report, location: &Location) {
     report.failed(location.uri(), &failure);
 }
 
-async fn of_storage(report: &mut Report, storage: &SharedStorage) {
+async fn of_versions(report: &mut Report, location: &Location, clouds: &CloudAccess) {
+    let advice = object_versions::ADVICE;
+    match Versions::of(location, clouds).await {
+        Some(found @ Versions::Unlimited) => {
+            report.mend(location.uri(), Verdict::Warn, found.to_string(), advice)
+        }
+        Some(found @ Versions::Unknown) => report.add(location.uri(), format!("{found}; {advice}")),
+        None => {}
+    }
+}
+
+/// Returns whether the storage could be probed.
+async fn of_storage(report: &mut Report, storage: &SharedStorage) -> bool {
     let name = storage.uri();
     let outcomes = match storage_contract::probe(storage).await {
         Ok(outcomes) => outcomes,
-        Err(error) => return report.failed(&name, &error.into()),
+        Err(error) => {
+            report.failed(&name, &error.into());
+            return false;
+        }
     };
     let mut is_complete = true;
     for (requirement, result) in outcomes {
@@ -697,6 +721,7 @@ async fn of_storage(report: &mut Report, storage: &SharedStorage) {
     if is_complete {
         report.add(&name, "can be written, read, listed and deleted");
     }
+    true
 }
 
 #[cfg(test)]
