@@ -4,9 +4,9 @@
 use std::time::Duration;
 
 /// The first attempt comes after this time, each later one after twice the time of the one before.
-const FIRST: Duration = Duration::from_secs(60);
-/// And no later than this.
-const LAST: Duration = Duration::from_secs(3600);
+const FIRST: Duration = Duration::from_secs(20);
+/// And no later than this, so that an alert clears soon after the repair. TiKV itself retries for minutes before it pauses again.
+const LAST: Duration = Duration::from_secs(40);
 
 /// Attempts to resume one task.
 #[derive(Clone, Debug, Default)]
@@ -58,25 +58,24 @@ mod tests {
     }
 
     #[test]
-    fn attempts_come_after_one_minute_then_rarer_and_once_an_hour_at_least() {
+    fn attempts_are_never_a_minute_apart() {
         let found = attempts(9);
         let gaps: Vec<u64> = found.windows(2).map(|pair| pair[1] - pair[0]).collect();
-        assert_eq!(found[0], 60);
+        assert_eq!(found[0], 20);
         // One second is lost until the pause is seen again.
-        assert_eq!(gaps[..3], [121, 241, 481]);
-        assert_eq!(gaps[6..], [3601, 3601]);
+        assert_eq!(gaps, [41; 8]);
     }
 
     #[test]
     fn a_task_that_ran_on_begins_anew_and_one_that_did_not_goes_on_counting() {
         let mut resume = Resume::default();
         let seconds = Duration::from_secs;
-        assert!(!resume.due(seconds(0)) && resume.due(seconds(60)));
+        assert!(!resume.due(seconds(0)) && resume.due(seconds(20)));
         resume.tried();
         resume.runs(false);
-        assert!(!resume.due(seconds(100)) && !resume.due(seconds(160)) && resume.due(seconds(220)));
+        assert!(!resume.due(seconds(100)) && !resume.due(seconds(120)) && resume.due(seconds(140)));
         resume.tried();
         resume.runs(true);
-        assert!(!resume.due(seconds(300)) && resume.due(seconds(360)));
+        assert!(!resume.due(seconds(300)) && resume.due(seconds(320)));
     }
 }
