@@ -34,7 +34,7 @@ class Reading(WithWorkplace):
         self.assert_states(it, QUARTER)
         times = [state["at"]["tso"] for state in it.json("snapshot", "list")["long_term"]["states"]]
         self.assertEqual(times, [last_second(1), it.audit_at, last_second(2), last_second(3)])
-        self.assertIn(february, self.place.tikv_pitr("status", "-u", it.cluster.pd, ends=(0, 21)))
+        self.assertIn(february, self.place.tikv_pitr("status", "-u", it.cluster.pd, "--verbose", ends=(0, 21)))
 
         for at in february, last_second(2), f"{YEAR}-02-28 23:59:59+0000":
             self.assertEqual(it.run("get", MONTH_KEY.decode(), "--at", at).strip(), "2")
@@ -71,7 +71,7 @@ class Reading(WithWorkplace):
         self.assertIn("only as a long-term state", it.failure(2, "snapshot", "create", "--from-archive", "--at", february))
 
         printed = it.report()["states"][1]["at"]["local"]
-        self.assertIn(printed, self.place.tikv_pitr("status", "-u", it.cluster.pd, ends=(0, 21)))
+        self.assertIn(printed, self.place.tikv_pitr("status", "-u", it.cluster.pd, "--verbose", ends=(0, 21)))
         self.assertEqual(it.scan(printed), it.expected["audit"])
         copy = it.json("snapshot", "export", "--at", printed, "--to", f"local://{self.place.path('audit')}")
         self.assertEqual(copy["at"]["tso"], it.audit_at)
@@ -315,7 +315,7 @@ class Protection(WithWorkplace):
 
         index.rename(self.place.path("index"))
         self.assert_states(it, QUARTER)
-        self.assertIn(monthly(2), self.place.tikv_pitr("status", "-u", it.cluster.pd, ends=(0, 21)))
+        self.assertIn(monthly(2), self.place.tikv_pitr("status", "-u", it.cluster.pd, "--verbose", ends=(0, 21)))
         self.assertEqual(it.json("estimate")["long_term"]["policy"]["monthly"], 12)
         copy = f"local://{self.place.path('copy')}"
         it.run("archive", "copy", "--to", copy)

@@ -331,7 +331,7 @@ mod tests {
             .map(|s| (s.store_id, &*s.store_address, s.sidecar.is_some()))
             .collect();
         assert_eq!(seen, [(1, "a:1", false), (2, "b:1", true), (7, "", true)]);
-        let lines = table(&all.iter().map(|s| s.task("t")).collect::<Vec<_>>(), "");
+        let lines = table(&all.iter().map(|s| s.task("t")).collect::<Vec<_>>());
         assert!(lines[1].contains("none") && lines[1].contains("connected to PD"));
         assert!(lines[2].contains("b:9") && lines[2].contains("not loaded"));
     }
@@ -347,7 +347,7 @@ mod tests {
         let stores = BTreeMap::from([1, 2, 3].map(|id| (id, format!("tikv-{id}:20160"))));
         let members = BTreeMap::from([(1, member("a:9", vec![reads(&[1, 2])]))]);
         let all = join(stores, members);
-        let shown = table(&task_on_stores(&all, "t"), "");
+        let shown = table(&task_on_stores(&all, "t"));
         assert!(shown[1].ends_with("running"), "{shown:?}");
         assert!(
             shown[2].ends_with("captured by the sidecar of store 1"),

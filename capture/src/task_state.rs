@@ -247,9 +247,10 @@ impl TaskOnStore {
     }
 }
 
-/// One line for each store with the state of a task, in columns. `known`: text in which the reader has found reasons already.
-pub fn table(stores: &[TaskOnStore], known: &str) -> Vec<String> {
-    let mut known = known.to_owned();
+/// One line for each store with the state of a task, in columns. Each reason appears once, and sidecars only if there are any.
+pub fn table(stores: &[TaskOnStore]) -> Vec<String> {
+    let has_sidecars = stores.iter().any(|store| store.sidecar.is_some());
+    let mut known = String::new();
     let rows = stores.iter().map(|store| {
         [
             store.store_id.to_string(),
@@ -266,8 +267,13 @@ pub fn table(stores: &[TaskOnStore], known: &str) -> Vec<String> {
     let rows: Vec<_> = std::iter::once(head).chain(rows).collect();
     let width = |column: usize| rows.iter().map(|row| row[column].len()).max().unwrap_or(0);
     let (id, address, sidecar) = (width(0), width(1), width(2));
-    let line =
-        |[a, b, c, state]: &[String; 4]| format!("{a:<id$}  {b:<address$}  {c:<sidecar$}  {state}");
+    let line = |[a, b, c, state]: &[String; 4]| {
+        if has_sidecars {
+            format!("{a:<id$}  {b:<address$}  {c:<sidecar$}  {state}")
+        } else {
+            format!("{a:<id$}  {b:<address$}  {state}")
+        }
+    };
     rows.iter().map(line).collect()
 }
 

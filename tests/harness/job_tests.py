@@ -78,7 +78,7 @@ class WithCluster(unittest.TestCase):
         return subprocess.run([str(word) for word in (self.it.programs.program, *words)], capture_output=True, text=True, timeout=ANSWER_SECONDS)
 
     def status(self) -> str:
-        return self.command("status", "-u", self.it.cluster.pd).stdout
+        return self.command("status", "-u", self.it.cluster.pd, "--verbose").stdout
 
     def restore(self, at: int) -> subprocess.CompletedProcess[str]:
         target = Cluster(self.it.place, f"target-{at}").start()

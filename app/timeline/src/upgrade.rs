@@ -46,10 +46,9 @@ impl Migration {
             return Ok(true);
         }
 
-        let has_sidecars = archive.claim().is_none_or(|claim| !claim.by_stores);
-        let stores = members::stores(cluster).await?;
-        let lacks_sidecar = has_sidecars && stores.iter().any(|store| store.sidecar.is_none());
-        if !lacks_sidecar && !has_unknown_candidate(cluster, &running).await? {
+        if !lacks_sidecar(cluster, archive).await?
+            && !has_unknown_candidate(cluster, &running).await?
+        {
             return Ok(false);
         }
         Ok(self
@@ -66,6 +65,25 @@ pub async fn locked_out(cluster: &Cluster, archive: &Archive) -> Result<Option<S
         return Ok(None);
     }
     Ok(describe_older(&running(cluster).await?))
+}
+
+/// Says why an archive is not migrated yet, and what to do; `None` if it has the current format.
+pub async fn pending(cluster: &Cluster, archive: &Archive) -> Result<Option<String>, Failure> {
+    if !archive.catalog().is_outdated() {
+        return Ok(None);
+    }
+    let why = match describe_older(&running(cluster).await?) {
+        Some(process) => format!(", because {process} has an older version: upgrade it"),
+        None if lacks_sidecar(cluster, archive).await? => {
+            ". `serve` does that once every store has its sidecar, or after an hour".to_owned()
+        }
+        None => {
+            ". `serve` does that within a minute; if this lasts, its log has the cause".to_owned()
+        }
+    };
+    Ok(Some(format!(
+        "the archive is not migrated to format {FORMAT} yet{why}"
+    )))
 }
 
 /// Migrates an archive for a command that must write, unless a task is using it. Returns whether it has the current format.
@@ -121,6 +139,12 @@ fn is_in_use(archive: &Archive) -> bool {
         IDLE_WITHOUT_RELEASE
     };
     archive.closed_at().is_none() && time::lag(time::local_now(), last_progress) < limit
+}
+
+async fn lacks_sidecar(cluster: &Cluster, archive: &Archive) -> Result<bool, Failure> {
+    let has_sidecars = archive.claim().is_none_or(|claim| !claim.by_stores);
+    let stores = members::stores(cluster).await?;
+    Ok(has_sidecars && stores.iter().any(|store| store.sidecar.is_none()))
 }
 
 /// Returns whether a candidate for coordinator has not said which formats it can write.

@@ -5,12 +5,14 @@ use std::time::Duration;
 use pitr_failure::Exit;
 use pitr_format::Ts;
 use pitr_foundation::cluster::raw_keys::RawKeys;
-use pitr_foundation::cluster::{advancer, gc_holds, members, task_state};
+use pitr_foundation::cluster::task_state::{self, StateOnStore, TaskState};
+use pitr_foundation::cluster::{advancer, gc_holds, members};
 use pitr_foundation::storage_url::environment;
 use pitr_foundation::time;
 use pitr_operations::log::lost_history;
 use pitr_operations::log::status::{self, TaskReport};
 use pitr_operations::status::protection::Protection;
+use pitr_operations::status::reason::Reason;
 use pitr_restore::last;
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -72,13 +74,31 @@ pub async fn run(args: Args) -> Outcome {
         tasks,
         notes,
     };
-    args.output.show(&report, || text(&report))?;
+    args.output
+        .show(&report, || text(&report, args.output.verbose))?;
     report.protection.judge_history_and_lag()?;
     report.protection.judge()?;
     Ok(Exit::Ok)
 }
 
-fn text(report: &Report) -> String {
+/// Returns a line for each store. Its error is shortened unless `verbose` is set.
+pub(super) fn store_table(task: &TaskReport, verbose: bool) -> Vec<String> {
+    let mut stores = task.stores.clone();
+    for store in &mut stores {
+        if let StateOnStore::Known(TaskState::Failing { reason, .. }) = &mut store.state
+            && !verbose
+        {
+            *reason = Reason::of_line(reason).0.to_string();
+        }
+    }
+    let table = task_state::table(&stores);
+    table
+        .iter()
+        .map(|line| super::output::stored(line))
+        .collect()
+}
+
+fn text(report: &Report, verbose: bool) -> String {
     let mut lines = vec![report.protection.to_string()];
     if report.tasks.is_empty() {
         lines.push("no task is registered".to_owned());
@@ -99,16 +119,22 @@ fn text(report: &Report) -> String {
             task.checkpoint_time, task.lag_seconds
         ));
         if let Some(pause) = &task.extra_pause_information {
+            let mut pause = pause.clone();
+            if pause.is_error() && !verbose {
+                pause.message = pause.message.map(|why| Reason::of(&why).to_string());
+            }
             lines.push(format!("paused: {}", pause.one_line()));
         }
         lines.extend(task.note_of_lost_history().map(super::output::advice));
-        let errors = task.last_errors.iter();
-        lines.extend(errors.map(|error| super::output::stored(&format!("error{error}"))));
-        lines.extend(
-            task_state::table(&task.stores, &lines[0])
-                .iter()
-                .map(|line| super::output::stored(line)),
-        );
+        for error in &task.last_errors {
+            let error = if verbose {
+                error.to_string()
+            } else {
+                error.short_line()
+            };
+            lines.push(super::output::stored(&format!("error{error}")));
+        }
+        lines.extend(store_table(task, verbose));
         lines.extend(task_state::holds(&task.stores));
     }
     lines.extend(report.notes.iter().map(|note| format!("note: {note}")));

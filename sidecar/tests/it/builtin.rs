@@ -739,9 +739,9 @@ fn where_tikv_logs_by_itself_the_status_says_so() {
     let text = world.cluster.run(&["log", "status"]);
     text.fails_with(21, &["waiting for the first flush"]);
 
-    wait_until("the metric has TiKV's flush interval", || {
+    wait_until("the metric has the interval that `serve` requests", || {
         let metrics = world.daemon.page("/metrics");
-        metrics.contains("\ntikv_pitr_flush_interval_seconds 10\n")
+        metrics.contains("\ntikv_pitr_flush_interval_seconds 1\n")
     });
     wait_until("`check` shows the shorter interval of `serve`", || {
         let check = world.cluster.run(&["check"]).stdout;

@@ -69,7 +69,7 @@ fn the_key_of_a_store_says_who_serves_it_and_how_its_tasks_stand() {
     let text = cluster.run(&["log", "status"]).stdout;
     let line = text.lines().find(|line| line.starts_with("1 ")).unwrap();
     assert!(
-        line.contains("none"),
+        line.contains("no sidecar"),
         "the store without a sidecar is named: {text}"
     );
 

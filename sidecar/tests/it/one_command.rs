@@ -291,7 +291,7 @@ fn a_first_snapshot_that_fails_is_reported_and_retried() {
     let process = serve(&cluster, &archive, &[]);
     wait_until("status fails", || {
         let status = cluster.run(&["log", "status"]);
-        status.code != 0 && status.stdout.contains("its first snapshot fails")
+        status.code != 0 && status.stdout.contains("the first snapshot fails")
     });
     let warning = "only these keys are protected";
     wait_until(warning, || process.said().contains(warning));

@@ -156,7 +156,7 @@ fn the_first_line_says_whether_what_is_written_now_is_protected() {
             .json()
     };
     run("pause");
-    no("it is paused by");
+    no("the log is paused by");
     run("resume");
     sidecar.wait_status("\"state\":\"running\"");
     wait_until("it is protected again", || protection(&cluster).0);
@@ -193,7 +193,7 @@ fn with_the_address_of_pd_every_sidecar_is_asked() {
     let text = cluster.run(&["status"]).stdout;
     assert!(text.starts_with("protected: yes"), "{text}");
     assert!(
-        text.lines().count() <= 10 && text.contains(&format!(" {} running", sidecars.len())),
+        text.lines().count() <= 15 && text.contains(&format!(" {} running", sidecars.len())),
         "{text}"
     );
     let text = cluster.run(&["status", "--verbose"]).stdout;

@@ -359,7 +359,9 @@ fn times_are_unproven_while_the_metrics_of_a_store_cannot_be_read() {
     client.put(b"a1", b"1");
     let at = client.now().to_string();
     cluster.wait_checkpoint(client.now());
-    cluster.run(&["status"]).fails_with(21, &["is unproven"]);
+    cluster
+        .run(&["status", "--verbose"])
+        .fails_with(21, &["is unproven"]);
     let check = cluster.run(&["check"]);
     assert!(
         check.code != 0 && check.stdout.contains("`server.advertise-status-addr`"),

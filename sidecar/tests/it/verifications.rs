@@ -50,7 +50,7 @@ fn any_moment_can_be_verified_and_the_result_is_shown_with_its_age() {
     let live = cluster.run(&["verify", "live", "--json", "-s", &url]);
     let (digest, _) = cluster.scan_digest(Client::of(&cluster).now());
     assert_eq!(live.json()["scan_digest"], digest);
-    let status = cluster.run(&["status"]).stdout;
+    let status = cluster.run(&["status", "--verbose"]).stdout;
     for line in ["verify restore: passed in ", "verify live:    passed in "] {
         assert!(status.contains(line), "{status}");
     }
@@ -84,7 +84,7 @@ fn a_clone_that_lacks_one_write_of_the_log_differs_and_is_not_held_against_the_a
     let differs = copy.run(&["verify", "live", "--at", &at, "-s", &archive.url()]);
     let key = hex::encode_upper("demo/0301");
     differs.fails_with(20, &["1 of the keys", &key, "nothing was recorded"]);
-    let status = copy.run(&["status"]).stdout;
+    let status = copy.run(&["status", "--verbose"]).stdout;
     assert!(
         status.contains("task t:") && !status.contains("verify live:"),
         "{status}"

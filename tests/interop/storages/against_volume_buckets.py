@@ -47,7 +47,7 @@ class DeletedContents(unittest.TestCase):
         """What `check` and `status` say alike of the contents of the volume."""
         found = json.loads(self.place.tikv_pitr("check", "-u", cluster.pd, "--json", ends=(0, 21)))["findings"]
         said = next(finding["found"] for finding in found if finding["name"] == 'JuiceFS volume "photos"')
-        self.assertIn(said, self.place.tikv_pitr("status", "-u", cluster.pd, ends=(0, 21)))
+        self.assertIn(said, self.place.tikv_pitr("status", "-u", cluster.pd, "--verbose", ends=(0, 21)))
         return said
 
     def test_deleted_contents_are_hidden_in_a_bucket_with_versions_and_gone_from_another(self):

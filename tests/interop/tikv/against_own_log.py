@@ -68,16 +68,16 @@ class Faults(WithOwnLog):
         minio.start()
         # An idle TiKV 7.5 has nothing to flush, so it would never give up.
         self.write(b"refused")
-        self.wait_status("permission denied")
-        self.assertIn("permission denied", self.say("check")[0])
-        wait_until("the next reading of `serve`", 60, lambda: "permission denied" in self.page("/healthz"))
+        refused = "the credentials are refused"
+        self.wait_status(refused)
+        self.assertIn(refused, self.say("check")[0])
+        wait_until("the next reading of `serve`", 60, lambda: refused in self.page("/healthz"))
         # TiKV gives up after 30 attempts.
-        self.wait_status("it is paused", 300)
+        wait_until("TiKV pauses the log", 300, lambda: "\npaused: " in self.say("log", "status")[0])
         end(minio.process, signal.SIGTERM)
         minio.KEY = keys
         minio.start()
-        self.place.tikv_pitr("log", "resume", "--task-name", "t", "-u", self.fleet.pd)
-        self.wait_status("protected: yes")
+        self.wait_status("protected: yes", 180)
 
         minio.process.send_signal(signal.SIGSTOP)
         self.wait_status("the storage did not answer")

@@ -6,11 +6,15 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use pitr_coordinator::leadership::PauseCause;
+use pitr_format::Ts;
 use pitr_foundation::cluster::members;
 use pitr_foundation::cluster::pause_key::Pause;
 use pitr_foundation::cluster::task_state::TaskState;
+use pitr_foundation::time::Shown;
 use pitr_operations::log::long_term::LongTermStatus;
 use pitr_operations::status::health::{self, Severity, TaskFacts};
+use pitr_operations::status::reason::Reason;
 use pitr_operations::status::sidecar_status::{SidecarStatus, TaskStatus};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
@@ -20,6 +24,39 @@ pub const REFRESH_INTERVAL: Duration = Duration::from_secs(30);
 /// How long such a request waits for a new reading.
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(2);
 const REFRESH_POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// From the message of `AuthorityError::GrantExpired`.
+const EXPIRED_CLAIM: &str = "claim on the archive was not renewed in time";
+
+/// The coordinator resumes a task without knowing that its error has gone, and a store takes minutes to give up again. Meanwhile the
+/// task must not look healthy.
+#[derive(Debug)]
+struct Relapse {
+    failing: TaskState,
+    /// The checkpoint when the task was resumed.
+    checkpoint: Option<Ts>,
+}
+
+impl Relapse {
+    fn show(&self, task: &mut TaskStatus) {
+        let is_working =
+            |state: &TaskState| matches!(state, TaskState::Loading | TaskState::Running);
+        if !is_working(&task.state) {
+            return;
+        }
+        task.state = self.failing.clone();
+        for log in task
+            .tikv_logs
+            .iter_mut()
+            .filter(|log| is_working(&log.state))
+        {
+            log.state = self.failing.clone();
+        }
+    }
+}
+
+fn checkpoint_of(task: &TaskStatus) -> Option<Ts> {
+    task.checkpoint.as_ref().map(Shown::ts)
+}
 
 /// Shared by the runners and the server.
 #[derive(Debug)]
@@ -31,6 +68,8 @@ pub struct Board {
     loading: Mutex<BTreeMap<String, Instant>>,
     /// Since when tasks fail, until something is written again. A retry that has just begun does not end an outage.
     outages: Mutex<BTreeMap<String, Instant>>,
+    /// The tasks that a store has paused after an error, until their checkpoint advances again.
+    relapses: Mutex<BTreeMap<String, Relapse>>,
     /// The tasks whose jobs this process runs. One is listed twice while cancelled jobs overlap their successors.
     with_jobs: Mutex<Vec<String>>,
     /// Whether a task was removed. A process that never had one waits for `log start`, which may in turn wait for its health.
@@ -55,6 +94,7 @@ impl Board {
             log_start: Mutex::default(),
             loading: Mutex::default(),
             outages: Mutex::default(),
+            relapses: Mutex::default(),
             with_jobs: Mutex::default(),
             has_lost_task: AtomicBool::new(false),
             wants_refresh: AtomicBool::new(false),
@@ -174,7 +214,13 @@ impl Board {
             page.waiting_for.clone_from(&self.log_start.lock());
         }
         let loading = self.loading.lock();
+        let relapses = self.relapses.lock();
         for task in page.tasks.values_mut() {
+            if let Some(relapse) = relapses.get(&task.name)
+                && checkpoint_of(task) <= relapse.checkpoint
+            {
+                relapse.show(task);
+            }
             let since = loading.get(&task.name);
             task.loading_seconds = since.map(|since| since.elapsed().as_secs());
             // The archive is asked now and then only; what was published since is in it.
@@ -208,6 +254,11 @@ impl Board {
         self.note_loading(name, &state);
         match page.tasks.get_mut(name) {
             Some(task) => {
+                if task.state == TaskState::Paused
+                    && let Some(relapse) = self.relapses.lock().get_mut(name)
+                {
+                    relapse.checkpoint = checkpoint_of(task);
+                }
                 task.state = state;
                 task.pause = None;
                 task.next_attempt = None;
@@ -223,6 +274,17 @@ impl Board {
     pub fn set_paused(&self, name: &str, start_ts: u64, pause: Option<Pause>) {
         self.set_state(name, start_ts, TaskState::Paused);
         self.outages.lock().remove(name);
+        self.relapses.lock().remove(name);
+        let error = pause
+            .as_ref()
+            .filter(|pause| pause.cause() == PauseCause::TemporaryFailure);
+        if let Some(reason) = error.and_then(|pause| pause.message.clone()) {
+            let relapse = Relapse {
+                failing: TaskState::Paused.after_failure(reason, false),
+                checkpoint: None,
+            };
+            self.relapses.lock().insert(name.to_owned(), relapse);
+        }
         self.task(name, |task| task.pause = pause);
     }
 
@@ -238,6 +300,17 @@ impl Board {
     /// Notes a failure: attempts count up while it keeps failing, and since when stays.
     pub fn set_failing(&self, name: &str, reason: &str, gap: bool) {
         self.task(name, |task| {
+            // A storage that refuses writes also lets the claim expire, which would hide the cause.
+            let reason = match &task.state {
+                TaskState::Failing {
+                    reason: earlier, ..
+                } if reason.contains(EXPIRED_CLAIM)
+                    && Reason::of_line(earlier).0.fault.is_some() =>
+                {
+                    earlier
+                }
+                _ => reason,
+            };
             task.state = task.state.after_failure(reason.to_owned(), gap);
             self.note_loading(name, &task.state);
             let mut outages = self.outages.lock();
@@ -257,6 +330,7 @@ impl Board {
         self.page.lock().tasks.remove(name);
         self.loading.lock().remove(name);
         self.outages.lock().remove(name);
+        self.relapses.lock().remove(name);
     }
 }
 
@@ -315,7 +389,7 @@ mod tests {
         board.set_failing("t", "disk full", false);
         assert_eq!(
             board.health(),
-            Err("t: disk full; fix the reported cause".to_owned())
+            Err("t: the log fails: disk full; fix the cause; the log resumes by itself".to_owned())
         );
         board.set_state("t", 7, TaskState::Running);
         board.task("t", |task| {
@@ -406,6 +480,33 @@ mod tests {
         assert!(why.contains("paused") && why.contains("48 h"), "{why}");
         board.set_state("t", 7, TaskState::Loading);
         assert_eq!(board.health().err(), None, "it was resumed");
+    }
+
+    #[test]
+    fn a_task_that_is_resumed_after_an_error_fails_until_its_checkpoint_advances() {
+        let board = Board::new(LIMIT);
+        board.update(|page| page.waiting_for.clear());
+        let reach = |ts: u64| board.task("t", |task| task.checkpoint = Some(time::show(ts.into())));
+        let error = "KV:LogBackup:Io No space left on device";
+        board.set_paused("t", 7, Some(Pause::by_failure(error)));
+        reach(8);
+        let paused = board.health().unwrap_err();
+
+        board.set_state("t", 7, TaskState::Running);
+        assert_eq!(board.health(), Err(paused));
+        reach(9);
+        assert_eq!(board.health().err(), None);
+    }
+
+    #[test]
+    fn an_expired_claim_does_not_hide_why_the_storage_refuses_writes() {
+        let board = Board::new(LIMIT);
+        board.update(|page| page.waiting_for.clear());
+        board.set_state("t", 7, TaskState::Running);
+        board.set_failing("t", "PITR1205: no space left", false);
+        let expired = pitr_authority::AuthorityError::GrantExpired { uri: String::new() };
+        board.set_failing("t", &expired.to_string(), false);
+        assert!(board.health().unwrap_err().contains("no space left"));
     }
 
     #[test]

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use pitr_foundation::cluster::task_state::TaskState;
 use pitr_foundation::time::Shown;
 use pitr_operations::log::job_reports::JobStatus;
 use pitr_operations::status::health::{self, Cause, TaskFacts};
@@ -14,6 +15,7 @@ use super::registration::gauges;
 /// Gauges that are replaced at each scrape.
 pub(super) struct HealthMetrics {
     protected: IntGaugeVec,
+    warning: IntGaugeVec,
     pinned: IntGaugeVec,
     archive_read: IntGaugeVec,
     confirmed: IntGaugeVec,
@@ -31,6 +33,12 @@ impl HealthMetrics {
                 registry,
                 "tikv_pitr_protected",
                 "1 if new writes will be restorable, with the most important finding about the task.",
+                &["task", "cause"],
+            )?,
+            warning: gauges(
+                registry,
+                "tikv_pitr_warning",
+                "1 for each finding about a task that needs attention, but does not end the protection.",
                 &["task", "cause"],
             )?,
             pinned: gauges(
@@ -82,6 +90,7 @@ impl HealthMetrics {
     pub fn show(&self, process: &SidecarStatus, lag_limit: Duration) {
         for gauges in [
             &self.protected,
+            &self.warning,
             &self.pinned,
             &self.archive_read,
             &self.confirmed,
@@ -94,8 +103,21 @@ impl HealthMetrics {
         }
         self.long_term.show(process);
 
+        if process.tasks.is_empty() {
+            let cause = if process.waiting_for.is_empty() {
+                "no_task"
+            } else {
+                "unknown"
+            };
+            self.protected.with_label_values(&["", cause]).set(0);
+        }
+        // As in `status`, a task that has reached its end time counts only if there is no other.
+        let is_open = |task: &TaskStatus| task.state != TaskState::Finished;
+        let has_open_task = process.tasks.values().any(is_open);
         for task in process.tasks.values() {
-            self.show_protection(process, task, lag_limit);
+            if is_open(task) || !has_open_task {
+                self.show_protection(process, task, lag_limit);
+            }
             self.show_archive(task);
             for job in &task.job_reports.jobs {
                 // Each sidecar exports its own, or the series would grow with the square of the number of stores.
@@ -109,6 +131,10 @@ impl HealthMetrics {
     fn show_protection(&self, process: &SidecarStatus, task: &TaskStatus, lag_limit: Duration) {
         let facts = TaskFacts::of_process(process, task);
         let causes = health::assess(&facts, lag_limit);
+        for warning in causes.iter().filter(|cause| cause.is_warning()) {
+            let labels = [task.name.as_str(), warning.name()];
+            self.warning.with_label_values(&labels).set(1);
+        }
         let mut cause = causes.first().map_or("none", Cause::name);
         let mut is_protected = causes.iter().all(Cause::is_warning);
 

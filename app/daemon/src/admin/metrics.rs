@@ -2,6 +2,7 @@
 //! to the sidecar itself. Counters carry no `_total`, as in TiKV's log backup
 //! (tikv/tikv `components/backup-stream/src/metrics.rs`).
 
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -38,6 +39,10 @@ pub struct Metrics {
     /// Those of the restore worker.
     pub import: ImportMetrics,
     flush_interval: IntGauge,
+    /// The interval in the settings of the writers, in seconds. It applies until the pace of a task is known.
+    configured_flush_interval: AtomicU64,
+    /// Whether this process belongs to a cluster.
+    has_cluster: AtomicBool,
     dropped_log_lines: Mutex<IntCounter>,
     metadata_events: IntCounterVec,
     tasks: IntGauge,
@@ -234,8 +239,10 @@ impl Metrics {
             )?,
             flush_interval: gauge(
                 "tikv_pitr_flush_interval_seconds",
-                "Configured maximum time between flushes.",
+                "Time between two flushes of a store.",
             )?,
+            configured_flush_interval: AtomicU64::new(0),
+            has_cluster: AtomicBool::new(true),
             restore_time_limit: gauge(
                 "tikv_pitr_restore_time_limit_seconds",
                 "Configured limit for the duration of a restore; 0 means no limit.",
@@ -260,18 +267,31 @@ impl Metrics {
 
     /// A worker without a cluster must not raise the alert that a cluster has no task.
     pub fn hide_tasks(&self) {
+        self.has_cluster.store(false, Relaxed);
         let _ = self.registry.unregister(Box::new(self.tasks.clone()));
     }
 
     /// Shows how many tasks there are, and their health.
     pub fn show_tasks(&self, process: &SidecarStatus, lag_limit: Duration) {
         self.tasks.set(process.tasks.len() as i64);
-        self.health.lock().show(process, lag_limit);
+        let paces = process
+            .tasks
+            .values()
+            .filter_map(|task| task.job_reports.flush_pace());
+        let seconds = paces
+            .map(|pace| pace.interval_seconds)
+            .max()
+            .unwrap_or_else(|| self.configured_flush_interval.load(Relaxed));
+        self.flush_interval.set(seconds as i64);
+        if self.has_cluster.load(Relaxed) {
+            self.health.lock().show(process, lag_limit);
+        }
     }
 
-    /// Shows the longest time between two flushes, by which a lag is judged.
+    /// Takes the longest interval in the settings of the writers.
     pub fn show_flush_interval(&self, interval: Duration) {
-        self.flush_interval.set(interval.as_secs() as i64);
+        self.configured_flush_interval
+            .store(interval.as_secs(), Relaxed);
     }
 
     /// Shows how long a restore may take; zero: any time.

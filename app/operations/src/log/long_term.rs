@@ -109,7 +109,7 @@ mod tests {
         assert_eq!(verdict(of(vec![state(1, false)])), "protected: yes");
 
         let damaged = verdict(of(vec![state(1, true), state(2, false), state(3, true)]));
-        let start = "protected: no, because task t: 2 long-term states are damaged: ";
+        let start = "protected: no, because 2 long-term states are damaged: ";
         assert!(damaged.starts_with(start), "{damaged}");
         assert!(damaged.ends_with("1.sst: it is missing"), "{damaged}");
 
@@ -119,7 +119,7 @@ mod tests {
         });
         assert_eq!(
             unreadable,
-            "protected: no, because task t: the long-term states cannot be read: timeout"
+            "protected: no, because the long-term states cannot be read: timeout"
         );
     }
 

@@ -38,6 +38,7 @@ use crate::preflight::hazards::{self, Hazard};
 use crate::preflight::own_log_backup::OwnLogs;
 use crate::preflight::prefix_overlap::first_key;
 use crate::retention::pinned::PinnedData;
+use crate::status::reason::Reason;
 
 /// How long a store is waited for.
 const STORE_PATIENCE: Duration = Duration::from_secs(2);
@@ -84,6 +85,9 @@ pub struct TaskReport {
     /// A running process that cannot read the archive.
     #[serde(skip)]
     pub older_serve: Option<String>,
+    /// Why the archive still has an older format.
+    #[serde(skip)]
+    pub pending_migration: Option<String>,
     /// What pins retain outside the retention period; absent if nothing.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pinned: Option<PinnedData>,
@@ -150,6 +154,12 @@ impl TaskReport {
             .map(|hazard| format!("task {}: {hazard}", self.name))
     }
 
+    /// A note on an archive that still has an older format.
+    pub fn migration_note(&self) -> Option<String> {
+        let pending = self.pending_migration.as_ref()?;
+        Some(format!("task {}: {pending}", self.name))
+    }
+
     /// Whether the archive reaches the end that the log was started with. Then it needs nothing more.
     pub fn is_finished(&self) -> bool {
         self.end_ts != 0 && self.checkpoint >= self.end_ts
@@ -208,6 +218,32 @@ pub struct StoreError {
 }
 
 impl StoreError {
+    /// Returns the store that has recorded it.
+    pub fn store_id(&self) -> u64 {
+        self.store_id
+    }
+
+    /// Returns its code and its whole message.
+    pub fn text(&self) -> String {
+        let error = &self.last_error;
+        format!("{} {}", error.error_code, error.error_message)
+    }
+
+    /// Like its [`Display`](fmt::Display), without debug output.
+    pub fn short_line(&self) -> String {
+        self.line(&Reason::of(&self.text()).to_string())
+    }
+
+    fn line(&self, text: &str) -> String {
+        let at = time::show(Ts::compose(self.last_error.happen_at, 0)).to_second();
+        format!("[store={}]: {text} (at {at})", self.store_id)
+    }
+
+    /// Whether GC has removed history that the store needed.
+    pub(crate) fn is_gap(&self) -> bool {
+        self.last_error.error_code == GAP_CODE
+    }
+
     /// Whether the archive holds another history, so that the task cannot be resumed.
     pub(crate) fn is_fork(&self) -> bool {
         self.last_error.error_code == FORK_CODE
@@ -230,17 +266,7 @@ impl StoreError {
 
 impl fmt::Display for StoreError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let LastError {
-            error_code,
-            error_message,
-            happen_at,
-        } = &self.last_error;
-        let at = time::show(Ts::compose(*happen_at, 0)).to_second();
-        write!(
-            f,
-            "[store={}]: {error_code} {error_message} (at {at})",
-            self.store_id
-        )
+        f.write_str(&self.line(&self.text()))
     }
 }
 
@@ -454,6 +480,10 @@ async fn describe(
         Ok(read) => Box::pin(pitr_timeline::upgrade::locked_out(cluster, &read.archive)).await?,
         Err(_) => None,
     };
+    let pending_migration = match &looked {
+        Ok(read) => Box::pin(pitr_timeline::upgrade::pending(cluster, &read.archive)).await?,
+        Err(_) => None,
+    };
     let (info, facts, pinned, archive_problem) = match looked {
         Ok(read) => (Some(read.info), read.facts, read.pinned, None),
         Err(problem) => (None, ArchiveFacts::default(), None, Some(problem)),
@@ -484,6 +514,7 @@ async fn describe(
         archive: facts.state,
         archive_problem,
         older_serve,
+        pending_migration,
         pinned,
         long_term,
         needs_full_copy,

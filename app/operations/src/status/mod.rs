@@ -8,6 +8,8 @@ pub mod diagnose;
 mod flush_interval;
 pub mod health;
 pub mod protection;
+pub mod reason;
+pub mod screen;
 pub mod sidecar_status;
 
 use std::time::Duration;
@@ -30,6 +32,7 @@ use serde::Serialize;
 use crate::log::lost_history;
 use crate::log::status::{self, TaskReport};
 use crate::status::protection::Protection;
+use crate::status::reason::Reason;
 use crate::status::sidecar_status::SidecarStatus;
 use crate::volumes;
 use crate::volumes::logged::{self, LoggedVolume};
@@ -184,6 +187,10 @@ pub async fn look(
     }
     let mut protection = Protection::of(&tasks, request.max_lag).without_volumes(&unlogged);
     add_volume_faults(&mut protection, &logged, &request.metadata_urls);
+    let migrations: Vec<_> = tasks
+        .iter()
+        .filter_map(TaskReport::migration_note)
+        .collect();
     let temp_disks = members::temp_disk_notes(&stores);
     let is_shown = |task: &&Task| tasks.iter().any(|shown| shown.name == task.name);
     let copies =
@@ -204,6 +211,7 @@ pub async fn look(
         notes: gc_holds::note_of_future(now, safe_point)
             .into_iter()
             .chain(hazards)
+            .chain(migrations)
             .chain(lacks_backups.then(|| tidb::NO_FULL_BACKUP.to_owned()))
             .chain(temp_disks)
             .chain(lost_history::notes(cluster, &registered).await?)
@@ -225,7 +233,7 @@ fn add_volume_faults(
             }
         }
         Err(why) if protection.action().is_none() => protection.add_fault(
-            format!("the JuiceFS volumes cannot be checked: {why}"),
+            format!("the JuiceFS volumes cannot be checked: {}", Reason::of(why)),
             "check that all stores are reachable, and try again".into(),
         ),
         // The tasks have a fault, which is probably the cause.

@@ -4,10 +4,13 @@ use std::fmt;
 use std::time::Duration;
 
 use pitr_failure::{Advice, Code, Failure, advice, command};
+use pitr_format::Ts;
+use pitr_foundation::time;
 use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::health::{self, Cause, LAG_LIMIT, TaskFacts};
+use super::reason::clip;
 use crate::log::status::TaskReport;
 
 /// The answer and its reason.
@@ -17,12 +20,34 @@ pub struct Protection {
     protected: bool,
     /// Why not; or what needs attention all the same. Null when all is well.
     because: Option<String>,
-    /// What helps.
+    /// Those that leave it unprotected come first. Consequences of other findings are omitted.
     #[serde(skip)]
-    action: Advice,
+    findings: Vec<Finding>,
     /// The first finding that has an error code of its own.
     #[serde(skip)]
     specific: Option<Failure>,
+}
+
+/// Something that an operator should know, and what to do about it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Finding {
+    /// What is wrong.
+    pub text: String,
+    /// What to do, or that nothing is needed.
+    pub action: Advice,
+    since: Option<Ts>,
+    is_warning: bool,
+}
+
+impl Finding {
+    fn new(text: String, action: Advice, is_warning: bool) -> Self {
+        Finding {
+            text,
+            action,
+            since: None,
+            is_warning,
+        }
+    }
 }
 
 impl Protection {
@@ -35,18 +60,20 @@ impl Protection {
         if open.is_empty() {
             open.push(last);
         }
-        let (mut reasons, mut warnings) = (Vec::new(), Vec::new());
-        let (mut action, mut specific) = (None, None);
+        let (mut findings, mut specific) = (Vec::new(), None);
         for task in open {
             let facts = TaskFacts::of_report(task);
             let causes = health::assess(&facts, max_lag.unwrap_or(LAG_LIMIT));
-            let named = |cause: &Cause<'_>| format!("task {}: {cause}", task.name);
-            match causes.first() {
-                Some(cause) if !cause.is_warning() => {
-                    reasons.push(named(cause));
-                    action.get_or_insert_with(|| cause.action(&facts));
-                }
-                _ => warnings.extend(causes.iter().map(named)),
+            for cause in health::without_consequences(&causes) {
+                findings.push(Finding {
+                    text: match tasks.len() {
+                        1 => cause.to_string(),
+                        _ => format!("task {}: {cause}", task.name),
+                    },
+                    action: cause.action(&facts),
+                    since: cause.since(&facts),
+                    is_warning: cause.is_warning(),
+                });
             }
             specific = specific.or_else(|| {
                 causes
@@ -54,12 +81,21 @@ impl Protection {
                     .find_map(|cause| specific_failure(task, cause, max_lag))
             });
         }
-        let protected = reasons.is_empty();
-        let shown = if protected { warnings } else { reasons };
+        Protection::new(findings, specific)
+    }
+
+    fn new(mut findings: Vec<Finding>, specific: Option<Failure>) -> Self {
+        findings.sort_by_key(|finding| finding.is_warning);
+        let protected = findings.iter().all(|finding| finding.is_warning);
+        let shown: Vec<_> = findings
+            .iter()
+            .filter(|finding| finding.is_warning == protected)
+            .map(|finding| finding.text.as_str())
+            .collect();
         Protection {
             protected,
             because: (!shown.is_empty()).then(|| shown.join("; ")),
-            action: action.unwrap_or_default(),
+            findings,
             specific,
         }
     }
@@ -75,17 +111,43 @@ impl Protection {
         )
         .effect("new writes are not backed up")
         .action(&start_a_log);
-        Protection {
-            protected: false,
-            because: Some("no log is started".to_owned()),
-            action: start_a_log,
-            specific: max_lag.is_some().then_some(not_found),
-        }
+        let finding = Finding::new("no log is started".to_owned(), start_a_log, false);
+        Protection::new(vec![finding], max_lag.is_some().then_some(not_found))
+    }
+
+    /// Returns the most important finding.
+    pub fn first_finding(&self) -> Option<&Finding> {
+        self.findings.first()
+    }
+
+    /// Returns the others, the most important first.
+    pub fn further_findings(&self) -> impl Iterator<Item = &Finding> {
+        self.findings.iter().skip(1)
+    }
+
+    /// Returns the verdict with the first finding and its time, in at most `limit` characters.
+    pub fn headline(&self, limit: usize) -> String {
+        let Some(first) = self.first_finding() else {
+            return self.to_string();
+        };
+        let start = if self.protected {
+            "protected: yes; "
+        } else {
+            "protected: no, because "
+        };
+        let since = first
+            .since
+            .map(time::show)
+            .filter(|at| !first.text.contains(&at.local))
+            .map_or(String::new(), |at| format!(", since {}", at.to_second()));
+        let room = limit.saturating_sub(start.len() + since.len());
+        format!("{start}{}{since}", clip(&first.text, room))
     }
 
     /// Returns what to do if new writes are not protected.
     pub fn action(&self) -> Option<&Advice> {
-        (!self.protected).then_some(&self.action)
+        let first = self.first_finding().filter(|_| !self.protected)?;
+        Some(&first.action)
     }
 
     /// Fails after a fork or lost history, and if `--max-lag` is not met. These take precedence over other errors of `status`.
@@ -96,37 +158,35 @@ impl Protection {
     /// Adds JuiceFS volumes that are in no log. Whoever chose the keys of a log may want that, so the answer stays.
     #[must_use]
     pub fn without_volumes(mut self, volumes: &[String]) -> Self {
-        if self.protected && !volumes.is_empty() {
-            let names: Vec<_> = volumes.iter().map(|volume| format!("{volume:?}")).collect();
-            let missing = format!("not in any log: JuiceFS volume {}", names.join(", "));
-            self.because = Some(match self.because.take() {
-                Some(because) => format!("{missing}; {because}"),
-                None => missing,
-            });
+        if !self.protected || volumes.is_empty() {
+            return self;
         }
-        self
+        let names: Vec<_> = volumes.iter().map(|volume| format!("{volume:?}")).collect();
+        let missing = format!("not in any log: JuiceFS volume {}", names.join(", "));
+        let action = advice![
+            "none is needed if that is intended; otherwise ",
+            command!["check", Cluster],
+            " shows how to log it"
+        ];
+        self.findings.insert(0, Finding::new(missing, action, true));
+        Protection::new(self.findings, self.specific)
     }
 
-    /// Adds a fault that belongs to no task. The action of an earlier fault stays, because that is more urgent.
+    /// Adds a fault that belongs to no task. Earlier faults are more urgent.
     pub fn add_fault(&mut self, reason: String, action: Advice) {
-        self.because = Some(match self.because.take() {
-            Some(because) if !self.protected => format!("{because}; {reason}"),
-            _ => reason,
-        });
-        if self.protected {
-            self.protected = false;
-            self.action = action;
-        }
+        let mut findings = std::mem::take(&mut self.findings);
+        findings.push(Finding::new(reason, action, false));
+        *self = Protection::new(findings, self.specific.take());
     }
 
     /// The end of a verb that found nothing worse.
     pub fn judge(&self) -> Result<(), Failure> {
-        if self.protected {
+        let Some(action) = self.action() else {
             return Ok(());
-        }
+        };
         let because = self.because.as_deref().unwrap_or_default();
         let what = format!("new writes are not protected: {because}");
-        Err(Failure::new(Code::NotProtected, what).action(self.action.clone()))
+        Err(Failure::new(Code::NotProtected, what).action(action))
     }
 }
 
@@ -148,7 +208,7 @@ fn specific_failure(
     max_lag: Option<Duration>,
 ) -> Option<Failure> {
     let code = match cause {
-        Cause::Failed(error) => return error.broken_history(task),
+        Cause::Failed { error, .. } => return error.broken_history(task),
         Cause::HistoryLost => Code::HistoryGone,
         Cause::Lag { .. } if max_lag.is_some() => Code::LagOverLimit,
         _ => return None,
@@ -166,10 +226,8 @@ mod tests {
     use crate::log::status::GAP_CODE;
     use crate::log::status::fixture::report;
     use pitr_failure::Exit;
-    use pitr_format::Ts;
     use pitr_foundation::cluster::pause_key::Pause;
     use pitr_foundation::cluster::task_state::{StateOnStore, TaskState};
-    use pitr_foundation::time;
     use pitr_timeline::last_proof::Hole;
     use pitr_timeline::last_runs::{Kind, LastRun, Outcome};
     use pitr_timeline::recovery_window::{
@@ -208,7 +266,7 @@ mod tests {
             ("waiting for the first flush", &|task| {
                 task.checkpoint = task.start_ts
             }),
-            ("its archive cannot be read: timeout", &|task| {
+            ("the archive cannot be read: timeout", &|task| {
                 task.archive_problem = Some("timeout".to_owned())
             }),
             ("the checkpoint is missing", &|task| {
@@ -226,7 +284,7 @@ mod tests {
                 });
             }),
             (
-                "it waits at store 3 (tikv-3:20160) while BR restores",
+                "the log waits at store 3 (tikv-3:20160) while BR restores",
                 &|task| {
                     let paused = StateOnStore::Known(TaskState::Paused);
                     task.stores.push(on_store(3, paused));
@@ -246,16 +304,13 @@ mod tests {
             ("paused by", &|task| {
                 task.extra_pause_information = Some(Pause::by_us(None));
             }),
-            ("it failed, [store=1]: KV:LogBackup:Io", &|task| {
+            ("the log fails at store 1: KV:LogBackup:Io", &|task| {
                 task.last_errors = report(0.0, Some("KV:LogBackup:Io")).remove(0).last_errors;
             }),
-            (
-                "it fails at store 3 (tikv-3:20160), PITR1205: disk full",
-                &|task| {
-                    task.stores
-                        .push(on_store(3, StateOnStore::Known(failing.clone())));
-                },
-            ),
+            ("the log fails at store 3: PITR1205: disk full", &|task| {
+                task.stores
+                    .push(on_store(3, StateOnStore::Known(failing.clone())));
+            }),
             ("reached its configured end time", &|task| {
                 task.end_ts = task.checkpoint
             }),
@@ -263,18 +318,14 @@ mod tests {
                 task.extra_pause_information = Some(Pause::by_us(None));
                 task.lost_history = true;
             }),
-            ("it lags by 601 s, more than 10m", &|task| {
+            ("the log lags by 601 s, more than 10m", &|task| {
                 task.lag_seconds = 601.0
             }),
         ];
         for (because, change) in cases {
             let line = line(change);
-            assert!(
-                line.starts_with("protected: no, because task t: "),
-                "{line}"
-            );
+            assert!(line.starts_with("protected: no, because "), "{line}");
             assert!(line.contains(because), "{line}");
-            assert!(!line.contains("; "), "a reason is one sentence: {line}");
         }
     }
 
@@ -290,8 +341,7 @@ mod tests {
             task.archive.bypasses = vec![Hole { from: gap, to: end }];
         });
         assert!(
-            waiting
-                .starts_with("protected: no, because task t: the latest state cannot be restored"),
+            waiting.starts_with("protected: no, because the latest state cannot be restored"),
             "{waiting}"
         );
     }
@@ -313,7 +363,7 @@ mod tests {
             task.stores.push(gone);
         });
         assert!(
-            yes.starts_with("protected: yes; task t: no sidecar runs for store 3"),
+            yes.starts_with("protected: yes; no sidecar runs for store 3"),
             "{yes}"
         );
     }
@@ -361,7 +411,7 @@ mod tests {
             "{settling}"
         );
 
-        let fault = "protected: no, because task t: the latest state is unproven: nobody watched";
+        let fault = "protected: no, because the latest state is unproven: nobody watched";
         assert_eq!(unproven(Some(19), None), fault);
         assert_eq!(unproven(None, None), fault);
         assert_eq!(unproven(Some(21), Some("the disk is full")), fault);
@@ -400,7 +450,7 @@ mod tests {
             retention_seconds: Some(7 * 24 * 3600),
             ..JobSettings::default()
         });
-        let action = Protection::of(&tasks, None).action.to_string();
+        let action = Protection::of(&tasks, None).action().unwrap().to_string();
         assert!(
             action.contains("host alpha") && action.contains("--retention 7d`"),
             "{action}"

@@ -149,6 +149,27 @@ impl LoggedVolume {
     }
 }
 
+#[cfg(test)]
+impl LoggedVolume {
+    /// A volume with a trash of eight days, in a bucket without versioning.
+    pub(crate) fn example(restorable_from: time::Shown, warning: Option<&str>) -> Self {
+        LoggedVolume {
+            path: "vol".to_owned(),
+            role: Role::Owner,
+            contents: KeptContents {
+                trash_days: 8,
+                keeps_deleted: Some(false),
+                kept_days: None,
+                problem: None,
+            },
+            retained_from: restorable_from.ts(),
+            files_restorable_from: Some(restorable_from),
+            warning: warning.map(str::to_owned),
+            reach: Reach::Retention(Duration::from_hours(7 * 24)),
+        }
+    }
+}
+
 impl fmt::Display for LoggedVolume {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.role == Role::Copy {

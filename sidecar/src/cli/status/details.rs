@@ -1,27 +1,27 @@
 //! What `status --verbose` adds: every store and every process.
 
 use pitr_foundation::cluster::members::StoreStatus;
-use pitr_foundation::cluster::task_state::{self, StateOnStore};
+use pitr_foundation::cluster::task_state::StateOnStore;
 use pitr_operations::log::status::TaskReport;
 use pitr_operations::status::sidecar_status::{SidecarStatus, TaskStatus};
 use pitr_operations::status::{Report, SidecarReport};
 
-use crate::cli::output;
+use crate::cli::{log_status, output};
 
-pub(super) fn lines(report: &Report) -> Vec<String> {
+/// `has_errors` adds the errors as they were reported, with their debug output.
+pub(super) fn lines(report: &Report, has_errors: bool) -> Vec<String> {
     let mut lines = Vec::new();
     for task in &report.tasks {
         lines.push(format!("\nstores of task {}:", task.name));
-        lines.extend(
-            task_state::table(&task.stores, &report.protection.to_string())
-                .iter()
-                .map(|line| output::stored(&format!("  {line}"))),
-        );
-        lines.extend(
-            task.last_errors
-                .iter()
-                .map(|error| output::stored(&format!("  error:       {error}"))),
-        );
+        let table = log_status::store_table(task, has_errors);
+        lines.extend(table.iter().map(|line| format!("  {line}")));
+        if has_errors {
+            let errors = task.last_errors.iter().map(ToString::to_string);
+            let errors = errors
+                .chain(task.archive_problem.clone())
+                .chain(task.snapshot_problem.clone());
+            lines.extend(errors.map(|error| output::stored(&format!("  error:       {error}"))));
+        }
         lines.extend(
             task.job_reports
                 .jobs

@@ -7,23 +7,26 @@ mod summary;
 use std::time::Duration;
 
 use pitr_daemon::storage::copy_environment;
-use pitr_failure::{Exit, Failure};
+use pitr_failure::{Advice, Exit, Failure};
 use pitr_foundation::StorageUrl;
 use pitr_foundation::storage_url::environment_with;
 use pitr_operations::status::health::LAG_LIMIT;
-use pitr_operations::status::{self, Report, Request, WithoutPd, copies};
+use pitr_operations::status::{self, Report, Request, WithoutPd, copies, screen};
 use schemars::JsonSchema;
 use serde::Serialize;
 
 use self::details::{lines_of_sidecar, sidecar_line};
 use super::args::{OutputArgs, PdArgs};
-use super::{Outcome, output};
+use super::{Outcome, output, result_file};
 
 const EXAMPLES: &str = "\
 Examples:
   tikv-pitr status -u PD:2379
   tikv-pitr status --watch --verbose -u PD:2379
   tikv-pitr status --max-lag 5m --json -u PD:2379";
+
+/// The error that follows has the cause and the action.
+const UNKNOWN: &str = "protected: unknown";
 
 /// Arguments of `status`.
 #[derive(Debug, clap::Args)]
@@ -75,6 +78,9 @@ pub async fn run(args: Args) -> Outcome {
     let Some(every) = args.watch else {
         let (report, silent) = match look(&args).await {
             Err(failure) => {
+                if failure.exit() == Exit::TryAgain && !args.output.json {
+                    output::data(UNKNOWN);
+                }
                 show_without_pd(&args, &failure).await?;
                 return Err(failure);
             }
@@ -154,20 +160,36 @@ async fn show_without_pd(args: &Args, failure: &Failure) -> Result<(), Failure> 
 }
 
 fn judge(args: &Args, report: &Report, silent: Option<Failure>) -> Outcome {
-    report.protection.judge_history_and_lag()?;
+    if let Err(failure) = report.protection.judge_history_and_lag() {
+        return already_shown(args, failure);
+    }
     if let Some(limit) = args.max_copy_lag {
         copies::judge(&report.copies, limit)?;
     }
-    match silent {
-        Some(failure) if args.sidecar.is_some() => Err(failure),
-        _ => report.protection.judge().map(|()| Exit::Ok),
+    match (silent, report.protection.judge()) {
+        (Some(failure), _) if args.sidecar.is_some() => Err(failure),
+        (_, Err(failure)) => already_shown(args, failure),
+        (_, Ok(())) => Ok(Exit::Ok),
     }
 }
 
-fn text(args: &Args, report: &Report) -> String {
-    let mut lines = summary::lines(report, args.max_lag.unwrap_or(LAG_LIMIT));
-    if args.output.verbose || args.sidecar.is_some() {
-        lines.extend(details::lines(report));
+/// Ends with the exit code of a failure whose cause and action the text has given.
+fn already_shown(args: &Args, failure: Failure) -> Outcome {
+    if args.output.json || args.output.verbose {
+        return Err(failure);
     }
+    result_file::keep_failure(&failure);
+    Ok(failure.exit())
+}
+
+fn text(args: &Args, report: &Report) -> String {
+    let render = |advice: &Advice| output::advice(advice);
+    if !args.output.verbose && args.sidecar.is_none() {
+        return screen::text(report, &render);
+    }
+    let mut lines = screen::verdict(&report.protection, &render);
+    let lag_limit = args.max_lag.unwrap_or(LAG_LIMIT);
+    lines.extend(summary::lines(report, &lines.join("\n"), lag_limit));
+    lines.extend(details::lines(report, args.output.verbose));
     lines.join("\n")
 }

@@ -1,41 +1,31 @@
-//! The default text of `status`: the verdict, its action, and a few lines for each task, however many stores there are.
+//! What `status --verbose` says about each task: its archive, its checks and all findings.
 
-use std::collections::BTreeMap;
-use std::mem::discriminant;
 use std::time::Duration;
 
-use pitr_failure::Code;
-use pitr_foundation::cluster::task_state::{self, StateOnStore, TaskOnStore, TaskState};
+use pitr_foundation::cluster::task_state;
 use pitr_operations::log::job_reports::JobSettings;
 use pitr_operations::log::long_term;
 use pitr_operations::log::status::TaskReport;
 use pitr_operations::status::Report;
-use pitr_operations::status::health::{self, Cause, TaskFacts};
+use pitr_operations::status::health::{self, TaskFacts};
+use pitr_operations::status::screen::count_states;
 use pitr_timeline::daily_work::SnapshotInterval;
 use pitr_timeline::states::StatesReport;
 
 use crate::cli::{estimate, output};
 
-/// `--verbose` lists all.
-const MAX_LISTED_STORES: usize = 5;
 /// `snapshot list` lists all.
 const MAX_LISTED_STATES: usize = 24;
 
-pub(super) fn lines(report: &Report, lag_limit: Duration) -> Vec<String> {
-    let mut lines = vec![report.protection.to_string()];
-    lines.extend(
-        report
-            .protection
-            .action()
-            .map(|action| format!("action:    {}", output::advice(action))),
-    );
+/// Omits what the `verdict` has said.
+pub(super) fn lines(report: &Report, verdict: &str, lag_limit: Duration) -> Vec<String> {
+    let mut lines = Vec::new();
     for volume in &report.volumes {
         let line = format!("JuiceFS volume {:?}: {volume}", volume.path);
         lines.push(output::stored(&line));
     }
     let notes = report.restore.iter().chain(&report.notes);
     lines.extend(notes.map(|note| format!("note: {note}")));
-    let verdict = lines.join("\n");
     for task in &report.tasks {
         lines.push(format!(
             "\ntask {}: {}, in {}",
@@ -44,7 +34,7 @@ pub(super) fn lines(report: &Report, lag_limit: Duration) -> Vec<String> {
         let details = [
             window(task),
             facts(task),
-            problems(task, &verdict, lag_limit),
+            problems(task, verdict, lag_limit),
         ]
         .concat();
         lines.extend(details.iter().map(|line| format!("  {line}")));
@@ -104,7 +94,7 @@ fn facts(task: &TaskReport) -> Vec<String> {
     if task.archive_problem.is_none() {
         let confirmed = match &archive.confirmed_at {
             Some(at) => format!("the cluster matched the log at {}", at.to_second()),
-            None => "never".to_owned(),
+            None => "not yet; the audit of a later snapshot does that".to_owned(),
         };
         let confirmed = task.job_reports.with_missing_checks(&confirmed);
         lines.push(field("confirmed", confirmed));
@@ -193,52 +183,10 @@ fn long_term_lines(report: &StatesReport) -> Vec<String> {
     lines
 }
 
-fn needs_attention(store: &TaskOnStore) -> bool {
-    let is_expected = matches!(
-        store.state,
-        StateOnStore::LoggedByTikv
-            | StateOnStore::Known(TaskState::Running | TaskState::Paused | TaskState::Finished)
-    );
-    !is_expected || store.tikv_problem.is_some()
-}
-
-/// Names the part that fails, if one does: TiKV, its sidecar, the coordinator or the log.
-fn describe_state(store: &TaskOnStore) -> String {
-    if store.tikv_problem.is_some() {
-        return "unreachable".to_owned();
-    }
-    match &store.state {
-        StateOnStore::NoSidecar => "without a sidecar".to_owned(),
-        StateOnStore::NotCoordinated => "logged by TiKV itself, without a coordinator".to_owned(),
-        StateOnStore::NotLoaded => "loading".to_owned(),
-        StateOnStore::Known(TaskState::Failing { reason, .. }) => match Code::of_line(reason) {
-            Some(code) => format!("with a failing log ({code}: {})", code.page().title),
-            None => "with a failing log".to_owned(),
-        },
-        state => state.to_string(),
-    }
-}
-
-fn count_states(stores: &[TaskOnStore]) -> String {
-    let mut counts = BTreeMap::<_, usize>::new();
-    for store in stores {
-        *counts.entry(describe_state(store)).or_default() += 1;
-    }
-    let counts: Vec<_> = counts
-        .iter()
-        .map(|(state, count)| format!("{count} {state}"))
-        .collect();
-    counts.join(", ")
-}
-
 /// Everything that the `verdict` does not mention.
 fn problems(task: &TaskReport, verdict: &str, lag_limit: Duration) -> Vec<String> {
     let (facts, mut lines) = (TaskFacts::of_report(task), Vec::new());
-    let mut causes = health::assess(&facts, lag_limit);
-    // Every store may have recorded the same error.
-    causes.dedup_by(|next, first| {
-        discriminant(next) == discriminant(first) && !matches!(next, Cause::JobOverdue(_))
-    });
+    let causes = health::assess(&facts, lag_limit);
     for cause in &causes {
         let action = output::advice(cause.action(&facts));
         let is_action_new = !verdict.contains(&action);
@@ -260,16 +208,5 @@ fn problems(task: &TaskReport, verdict: &str, lag_limit: Duration) -> Vec<String
             .map(|note| format!("note: {note}")),
     );
     lines.extend(task.note_of_older_data().map(output::advice));
-    let troubled: Vec<_> = task
-        .stores
-        .iter()
-        .filter(|store| needs_attention(store))
-        .take(MAX_LISTED_STORES)
-        .cloned()
-        .collect();
-    if !troubled.is_empty() {
-        let table = task_state::table(&troubled, &format!("{verdict}{}", lines.concat()));
-        lines.extend(table.iter().map(|row| output::stored(row)));
-    }
     lines
 }

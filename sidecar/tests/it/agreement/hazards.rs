@@ -149,7 +149,7 @@ pub fn find_difference(scene: &mut Scene) {
     scene.log_changes();
     verify(scene, scene.within.at.to_string())
         .fails_with(20, &["1 of the keys", "tikv-pitr history KEY"]);
-    let status = scene.cluster.run(&["status"]).stdout;
+    let status = scene.cluster.run(&["status", "--verbose"]).stdout;
     assert!(status.contains("verify live:    failed in "), "{status}");
     // Missing keys are known to be missing only from the comparison on. Without its request, no snapshot ends that meanwhile.
     let key = format!("{SNAPSHOT_DUE}{}", scene.archive.url());

@@ -138,9 +138,9 @@ pub(super) fn failing_snapshots() -> Staged {
     staged.staged()
 }
 
-/// What TiKV does with a log that fails for too long.
+/// What TiKV does after an error that no retry ends.
 pub(super) fn give_up(keys: &Keys) {
-    let pause = Pause::by_failure("KV:LogBackup:Io").encode().unwrap();
+    let pause = Pause::by_failure("KV:LogBackup:Other").encode().unwrap();
     keys.put(keys::pause("t"), pause);
 }
 

@@ -52,8 +52,8 @@ static FAULTS: [Fault; 17] = [
         page: "no sidecar runs for store",
         health: "",
         alert: (
-            "TikvPitrStoreAlone",
-            "tikv_pitr_store_state{state=\"no_sidecar\"",
+            "TikvPitrNotProtected",
+            "tikv_pitr_protected{cause=\"no_sidecar\"",
         ),
     },
     Fault {
@@ -74,7 +74,10 @@ static FAULTS: [Fault; 17] = [
         check: "permission denied",
         page: "permission denied",
         health: "permission denied",
-        alert: ("TikvPitrFails", "tikv_log_backup_task_status{task=\"t\"} 2"),
+        alert: (
+            "TikvPitrNotProtected",
+            "tikv_pitr_protected{cause=\"failing\"",
+        ),
     },
     Fault {
         fault: "the storage rejects writes",
@@ -84,7 +87,10 @@ static FAULTS: [Fault; 17] = [
         check: "permission denied",
         page: "permission denied",
         health: "permission denied",
-        alert: ("TikvPitrFails", "tikv_log_backup_task_status{task=\"t\"} 2"),
+        alert: (
+            "TikvPitrNotProtected",
+            "tikv_pitr_protected{cause=\"failing\"",
+        ),
     },
     Fault {
         fault: "the storage hangs",
@@ -94,7 +100,10 @@ static FAULTS: [Fault; 17] = [
         check: "the storage takes longer than 10s",
         page: "the storage takes longer than 10s",
         health: "the storage takes longer than 10s",
-        alert: ("TikvPitrFails", "tikv_log_backup_task_status{task=\"t\"} 2"),
+        alert: (
+            "TikvPitrNotProtected",
+            "tikv_pitr_protected{cause=\"failing\"",
+        ),
     },
     Fault {
         fault: "the storage hangs",
@@ -104,7 +113,10 @@ static FAULTS: [Fault; 17] = [
         check: "the storage did not answer",
         page: "the storage did not answer",
         health: "the storage did not answer",
-        alert: ("TikvPitrFails", "tikv_log_backup_task_status{task=\"t\"} 2"),
+        alert: (
+            "TikvPitrNotProtected",
+            "tikv_pitr_protected{cause=\"failing\"",
+        ),
     },
     Fault {
         fault: "the storage is full",
@@ -114,7 +126,10 @@ static FAULTS: [Fault; 17] = [
         check: "no space left",
         page: "no space left",
         health: "no space left",
-        alert: ("TikvPitrFails", "tikv_log_backup_task_status{task=\"t\"} 2"),
+        alert: (
+            "TikvPitrNotProtected",
+            "tikv_pitr_protected{cause=\"failing\"",
+        ),
     },
     Fault {
         fault: "PD cannot be reached",
@@ -124,7 +139,10 @@ static FAULTS: [Fault; 17] = [
         check: "PD is unreachable",
         page: "This process is waiting for PD",
         health: "waiting for PD",
-        alert: ("TikvPitrFails", "tikv_log_backup_task_status{task=\"t\"} 2"),
+        alert: (
+            "TikvPitrNotProtected",
+            "tikv_pitr_protected{cause=\"failing\"",
+        ),
     },
     Fault {
         fault: "PD cannot be reached",
@@ -134,7 +152,10 @@ static FAULTS: [Fault; 17] = [
         check: "PD is unreachable",
         page: "This process is waiting for PD",
         health: "waiting for PD",
-        alert: ("TikvPitrFails", "tikv_log_backup_task_status{task=\"t\"} 2"),
+        alert: (
+            "TikvPitrNotProtected",
+            "tikv_pitr_protected{cause=\"failing\"",
+        ),
     },
     Fault {
         fault: "GC removed history that a paused log needs",
@@ -153,8 +174,8 @@ static FAULTS: [Fault; 17] = [
         page: "GC removed history",
         health: "GC removed history",
         alert: (
-            "TikvPitrPaused",
-            "tikv_log_backup_task_status{task=\"t\"} 1",
+            "TikvPitrNotProtected",
+            "tikv_pitr_protected{cause=\"history_lost\"",
         ),
     },
     Fault {
@@ -176,34 +197,34 @@ static FAULTS: [Fault; 17] = [
         page: "GC removed history",
         health: "GC removed history",
         alert: (
-            "TikvPitrGcAhead",
-            "tikv_pitr_gc_margin_seconds{task=\"t\"} -",
+            "TikvPitrNotProtected",
+            "tikv_pitr_protected{cause=\"history_lost\"",
         ),
     },
     Fault {
         fault: "the log was given up after an error",
         mode: SIDECARS,
         stage: || sidecar(|staged| give_up(&Keys::of(&staged.cluster))),
-        status: ("it is paused", 21),
-        check: "it is paused",
-        page: "it is paused",
-        health: "it is paused",
+        status: ("the log is paused", 21),
+        check: "the log is paused",
+        page: "the log is paused",
+        health: "the log is paused",
         alert: (
-            "TikvPitrPaused",
-            "tikv_log_backup_task_status{task=\"t\"} 1",
+            "TikvPitrNotProtected",
+            "tikv_pitr_protected{cause=\"abandoned\"",
         ),
     },
     Fault {
         fault: "TiKV paused the log after an error",
         mode: BUILTIN,
         stage: || own_log(|staged| give_up(&staged.world.keys), Flushes::Hang),
-        status: ("it is paused", 21),
-        check: "it is paused",
-        page: "it is paused",
-        health: "it is paused",
+        status: ("the log is paused", 21),
+        check: "the log is paused",
+        page: "the log is paused",
+        health: "the log is paused",
         alert: (
-            "TikvPitrPaused",
-            "tikv_log_backup_task_status{task=\"t\"} 1",
+            "TikvPitrNotProtected",
+            "tikv_pitr_protected{cause=\"abandoned\"",
         ),
     },
     Fault {
@@ -239,8 +260,8 @@ static FAULTS: [Fault; 17] = [
         page: "no new snapshot can be taken",
         health: "",
         alert: (
-            "TikvPitrSnapshotFails",
-            "tikv_pitr_snapshot_failures{task=\"t\"} ",
+            "TikvPitrNeedsAttention",
+            "tikv_pitr_warning{cause=\"snapshot_fails\"",
         ),
     },
     Fault {
@@ -252,8 +273,8 @@ static FAULTS: [Fault; 17] = [
         page: "no new snapshot can be taken",
         health: "",
         alert: (
-            "TikvPitrSnapshotFails",
-            "tikv_pitr_snapshot_failures{task=\"t\"} ",
+            "TikvPitrNeedsAttention",
+            "tikv_pitr_warning{cause=\"snapshot_fails\"",
         ),
     },
 ];
@@ -314,7 +335,7 @@ const HEAD: &str = "\
 The table quotes a part of each message, and shows how soon `status` reports the fault with a flush interval of 10 s. `status` and `check` are run with `-u PD`. The status page
 and `/healthz` are those of a process that is still running. A test causes every fault and compares the texts. None of them loses data while GC is blocked.
 
-If the disk of `temp-path` is full, all of these places say so within 10 s too, and `TikvPitrDisk` fires.
+If the disk of `temp-path` is full, all of these places say so within 10 s too, and `TikvPitrProcess` fires.
 
 | Fault | Who writes the log | `status` | `check` | Status page | `/healthz` | [Alert](alerts.md) | After |
 |---|---|---|---|---|---|---|--:|

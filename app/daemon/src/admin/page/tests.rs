@@ -175,7 +175,7 @@ fn what_prevents_a_restore_is_named_with_the_next_step() {
             "act",
             "tikv-pitr gaps -s s3://b/p",
         ),
-        (vec![late], all_served(), "act", "it lags by 4000 s"),
+        (vec![late], all_served(), "act", "the log lags by 4000 s"),
         (
             vec![task("t", lost_history)],
             all_served(),

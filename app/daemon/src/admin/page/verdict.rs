@@ -96,14 +96,9 @@ impl Verdict {
                 (Urgency::Look, format!("Protected, but {}", cause.summary()))
             }
             Some(cause) => {
-                // A log that advances beside a damaged archive does not show when the protection ended.
-                let has_stopped = cause.archive_part().is_none()
-                    || matches!(cause, health::Cause::UnreadableArchive(_));
-                let since = window
-                    .stretches()
-                    .last()
-                    .filter(|_| has_stopped)
-                    .map(|(_, end)| format!(" since {}", short_time(*end, overview.now_ms)));
+                let since = cause
+                    .since(&facts)
+                    .map(|end| format!(" since {}", short_time(end, overview.now_ms)));
                 (
                     Urgency::Act,
                     format!(
@@ -118,8 +113,7 @@ impl Verdict {
             .first()
             .map(ToString::to_string)
             .filter(|first| !headline.ends_with(first));
-        let others = causes
-            .iter()
+        let others = health::without_consequences(&causes)
             .skip(1)
             .map(|cause| advice!["{cause}. Action: ", cause.action(&facts)]);
         Verdict {

@@ -231,14 +231,6 @@ impl FlushMonitor {
             );
             Err(Failure::new(Code::StorageUnreachable, what))
         });
-        let answer = answer.map_err(|failure| match failure.code {
-            // TiKV reads the credentials of a task only when it loads the task.
-            Code::StorageDenied => failure.action(
-                "grant the permissions on the storage again; to use new credentials, run `log stop` and then `log start` \
-                 with them and the same storage, which continues the archive",
-            ),
-            _ => failure,
-        });
         self.probe = Some((Instant::now(), answer.clone()));
         answer
     }

@@ -14,6 +14,7 @@ use std::time::Duration;
 pub(super) use pitr_capture::BackgroundTask;
 use pitr_cluster::kv::HeldLock;
 use pitr_cluster::tls::Security;
+use pitr_coordinator::leadership::PauseCause;
 use pitr_failure::{Code, Failure};
 use pitr_format::EncodedRange;
 use pitr_foundation::cluster::Cluster;
@@ -23,9 +24,24 @@ use pitr_foundation::cluster::task_state::TaskState;
 use pitr_foundation::time;
 use pitr_observer::TaskStatus as MetricStatus;
 use pitr_operations::log::job_reports::JobFailure;
+use pitr_operations::status::reason::Reason;
 
 use crate::admin::{Board, Metrics};
 use crate::config::Config;
+
+/// Formats a failure for the log, with the cause and the advice that `status` gives.
+fn short_line(failure: &str) -> String {
+    let (reason, action) = Reason::of_line(failure);
+    let code = Code::of_line(failure).map_or(String::new(), |code| format!("{code}: "));
+    match (reason.fault, action) {
+        (Some(fault), _) => format!(
+            "{code}cannot write to the archive: {reason}; {}",
+            fault.remedy()
+        ),
+        (None, Some(action)) => format!("{reason}; {action}"),
+        (None, None) => reason.to_string(),
+    }
+}
 
 /// Where everything is reported. Clones share it.
 #[derive(Clone)]
@@ -68,6 +84,16 @@ impl Reports {
     }
 
     pub fn show_paused(&self, task: &str, start_ts: u64, pause: Option<Pause>) {
+        if let Some(pause) = &pause
+            && pause.cause() == PauseCause::TemporaryFailure
+        {
+            let reason = short_line(pause.message.as_deref().unwrap_or_default());
+            tracing::warn!(
+                task,
+                reason,
+                "a store has paused the task, which is retried"
+            );
+        }
         self.board.set_paused(task, start_ts, pause);
         let metrics = &self.metrics.observer;
         metrics.set_task_status(task, MetricStatus::Paused);
@@ -84,7 +110,12 @@ impl Reports {
             .task(task, |status| status.next_attempt = next_attempt);
         let metrics = &self.metrics.observer;
         metrics.set_task_status(task, MetricStatus::Error);
-        tracing::warn!(task, reason, "the task fails and is retried");
+        tracing::warn!(
+            task,
+            reason = short_line(reason),
+            "the task fails and is retried"
+        );
+        tracing::debug!(task, reason, "the whole error");
     }
 
     /// Something was written for the task.

@@ -115,20 +115,35 @@ impl JobReports {
         }
     }
 
-    /// Appends to `text` which checks of the log do not run, and which setting starts them. That may be intended, so it is no warning.
-    pub fn with_missing_checks(&self, text: &str) -> String {
-        let runs = |name: &str| self.jobs.iter().any(|job| job.name == name);
-        let missing = if runs(COMPLETENESS_JOB) {
-            return text.to_owned();
-        } else if runs(AUDIT_JOB) {
-            "nothing checks this log, and only a new snapshot audits it, while `verify-restore-interval` is 0s"
-        } else if self.jobs.iter().any(|job| job.store_id.is_none()) {
-            "nothing checks or audits this log while `verify-restore-interval` is 0s"
+    /// Says which checks of the log a setting has turned off. That may be intended, so it is no warning.
+    pub fn disabled_checks(&self) -> Option<&'static str> {
+        if self.runs(COMPLETENESS_JOB) {
+            None
+        } else if self.runs(AUDIT_JOB) {
+            Some(
+                "nothing checks this log, and only a new snapshot audits it, while `verify-restore-interval` is 0s",
+            )
         } else {
-            "no process reports checks or audits of this log, which need a running `serve`"
-        };
+            let has_jobs = self.jobs.iter().any(|job| job.store_id.is_none());
+            has_jobs.then_some(
+                "nothing checks or audits this log while `verify-restore-interval` is 0s",
+            )
+        }
+    }
 
+    /// Appends to `text` which checks of the log do not run, and why.
+    pub fn with_missing_checks(&self, text: &str) -> String {
+        if self.runs(COMPLETENESS_JOB) {
+            return text.to_owned();
+        }
+        let missing = self.disabled_checks().unwrap_or(
+            "no process reports checks or audits of this log, which need a running `serve`",
+        );
         format!("{text}; {missing}")
+    }
+
+    fn runs(&self, name: &str) -> bool {
+        self.jobs.iter().any(|job| job.name == name)
     }
 
     /// Returns how often the stores flush, if that is known and a coordinator runs.

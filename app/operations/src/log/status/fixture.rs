@@ -2,6 +2,21 @@
 
 use super::*;
 
+/// The error that a real TiKV has stored in PD after this outage of its storage.
+pub fn recorded_error(outage: &str) -> StoreError {
+    let recorded = include_str!("../../../../../tests/golden/tikv-flush-errors.json");
+    let recorded: serde_json::Value = serde_json::from_str(recorded).unwrap();
+    let text = |member: &str| recorded[outage][member].as_str().unwrap().to_owned();
+    StoreError {
+        store_id: 1,
+        last_error: LastError {
+            happen_at: 1,
+            error_code: text("error_code"),
+            error_message: text("error_message"),
+        },
+    }
+}
+
 /// One task that runs, with this lag and maybe an error of store 1.
 pub fn report(lag_seconds: f64, code: Option<&str>) -> Vec<TaskReport> {
     let last_error = |code: &str| StoreError {
@@ -33,6 +48,7 @@ pub fn report(lag_seconds: f64, code: Option<&str>) -> Vec<TaskReport> {
         },
         archive_problem: None,
         older_serve: None,
+        pending_migration: None,
         pinned: None,
         long_term: LongTermStatus::default(),
         restorable: Vec::new(),

@@ -4,7 +4,9 @@ use std::fmt;
 use std::time::Duration;
 
 use humantime::format_duration;
+use pitr_coordinator::leadership::PauseCause;
 use pitr_failure::{Advice, Argument, Code, NextCommand, advice, command};
+use pitr_format::Ts;
 use pitr_foundation::cluster::pause_key::Pause;
 use pitr_foundation::cluster::task_state::{HeldBy, TaskOnStore};
 use pitr_foundation::storage::quoted;
@@ -14,10 +16,12 @@ use pitr_timeline::recovery_window::{DamagedSnapshot, Defect};
 use pitr_timeline::states::StateReport;
 
 use super::facts::TaskFacts;
-use crate::log::job_reports::{JobSettings, JobStatus};
+use super::is_brief;
+use crate::log::job_reports::{JobSettings, JobStatus, SNAPSHOT_JOB};
 use crate::log::status::StoreError;
 use crate::preflight::hazards::Hazard;
 use crate::retention::pinned::PinnedData;
+use crate::status::reason::{Reason, StorageFault};
 use crate::volumes::logged::VolumeFault;
 
 /// The number of stores that a description names.
@@ -43,25 +47,34 @@ pub enum Cause<'a> {
     HistoryLost,
     /// The task has a pause key; `None` if its value could not be read.
     Paused(Option<&'a Pause>),
+    /// `serve` has paused the task for a few seconds, so that the stores load it again.
+    Reloading,
     /// A store has recorded an error in PD.
-    Failed(&'a StoreError),
+    Failed {
+        /// The error.
+        error: &'a StoreError,
+        /// How many other stores have recorded one.
+        others: usize,
+    },
     /// Sidecars wait for a restore by BR.
     WaitsForRestore(Vec<&'a TaskOnStore>),
     /// No store can be reached.
     ClusterDown(Vec<&'a TaskOnStore>),
     /// Some stores cannot be reached.
     StoresDown(Vec<&'a TaskOnStore>),
+    /// Some stores cannot be reached, and the checkpoint has stopped.
+    StoresBlock(Vec<&'a TaskOnStore>),
     /// TiKV writes the log, but nothing advances its checkpoint.
-    NoCoordinator(Vec<&'a TaskOnStore>),
+    NoCoordinator,
     /// Nothing captures these stores.
     NoSidecar(Vec<&'a TaskOnStore>),
     /// The sidecars of other stores capture these.
     CapturedRemotely(Vec<&'a TaskOnStore>),
     /// A writer of the log fails.
     Failing {
-        /// Its store; `None` for the process that judges.
-        store: Option<&'a TaskOnStore>,
-        /// The failure, as [`one_line`](pitr_failure::Failure::one_line) formats it.
+        /// Their stores; empty for the process that judges.
+        stores: Vec<&'a TaskOnStore>,
+        /// The first failure, as [`one_line`](pitr_failure::Failure::one_line) formats it.
         reason: &'a str,
         /// Whether retries cannot help.
         is_broken: bool,
@@ -161,13 +174,18 @@ impl Cause<'_> {
         match self {
             Cause::Finished => ("finished", Waiting),
             Cause::HistoryLost => ("history_lost", Fault),
+            // The name stays the same while TiKV pauses a failing log and `serve` resumes it.
+            Cause::Paused(Some(pause)) if is_retried(pause) => ("failing", Fault),
             Cause::Paused(Some(pause)) if pause.is_error() => ("abandoned", Fault),
             Cause::Paused(_) | Cause::WaitsForRestore(_) => ("paused", Waiting),
-            Cause::Failed(_) | Cause::Failing { store: None, .. } => ("failing", Fault),
+            Cause::Reloading => ("reloading", Warning),
+            Cause::Failed { .. } => ("failing", Fault),
+            Cause::Failing { stores, .. } if stores.is_empty() => ("failing", Fault),
             Cause::Failing { .. } => ("failing", Waiting),
             Cause::ClusterDown(_) => ("cluster_down", Fault),
             Cause::StoresDown(_) => ("stores_down", Warning),
-            Cause::NoCoordinator(_) => ("no_coordinator", Waiting),
+            Cause::StoresBlock(_) => ("stores_down", Fault),
+            Cause::NoCoordinator => ("no_coordinator", Waiting),
             Cause::NoSidecar(_) => ("no_sidecar", Waiting),
             Cause::CapturedRemotely(_) => ("no_sidecar", Warning),
             Cause::Loading => ("loading", Waiting),
@@ -202,19 +220,26 @@ impl Cause<'_> {
     /// Returns its description without nested errors, for a headline.
     pub fn summary(&self) -> String {
         let code = match self {
-            Cause::Failing { reason, .. } => Code::of_line(reason),
+            Cause::Failing { reason, .. } if self.storage_fault().is_none() => {
+                Code::of_line(reason)
+            }
             _ => None,
         };
         match (self, code) {
             (_, Some(code)) => code.page().title.replacen("The ", "the ", 1),
-            (Cause::Paused(_), _) => "the task is paused".to_owned(),
-            (Cause::Failed(_), _) => "a store has reported an error".to_owned(),
             (Cause::UnreadableArchive(_), _) => "the archive cannot be read".to_owned(),
+            (Cause::Paused(_) | Cause::Failed { .. } | Cause::Failing { .. }, _)
+                if self.storage_fault().is_some() =>
+            {
+                self.to_string()
+            }
+            (Cause::Paused(_), _) => "the log is paused".to_owned(),
+            (Cause::Failed { .. }, _) => "a store has reported an error".to_owned(),
             (Cause::Lag { seconds, .. }, _) => format!(
                 "the checkpoint lags by {}",
                 format_duration(Duration::from_secs(*seconds as u64))
             ),
-            (Cause::Unsafe(_), _) => "the task can crash a store or expose data".to_owned(),
+            (Cause::Unsafe(_), _) => "the log can crash a store or expose data".to_owned(),
             (Cause::VolumeContents(_), _) => {
                 "a JuiceFS volume retains its contents too briefly".to_owned()
             }
@@ -226,6 +251,72 @@ impl Cause<'_> {
                 .unwrap_or_default()
                 .to_owned(),
         }
+    }
+
+    /// Returns when the protection ended, unless that is unknown or its description has the time.
+    pub fn since(&self, task: &TaskFacts<'_>) -> Option<Ts> {
+        let window = &task.window;
+        let restorable_until = window.stretches().last().map(|(_, end)| *end);
+        match self {
+            _ if self.is_warning() => None,
+            Cause::Inexact(_) | Cause::Unproven(_) => {
+                let doubt = window.doubts().last().map(|doubt| doubt.from.ts());
+                doubt.or(restorable_until)
+            }
+            Cause::NoSnapshot(_) | Cause::FirstSnapshotFails(_) => Some(task.start),
+            Cause::Refused(_) | Cause::CheckpointLost => restorable_until.or(Some(task.start)),
+            Cause::FirstFlush | Cause::UnreadableArchive(_) => Some(task.checkpoint),
+            _ => self.stops_log().then_some(task.checkpoint),
+        }
+    }
+
+    /// Returns whether it is probably a consequence of an earlier finding, so that mentioning it would not help.
+    pub fn follows_from(&self, first: &Cause<'_>) -> bool {
+        let has_same_fault = self.storage_fault().is_some() && first.storage_fault().is_some();
+        has_same_fault
+            || match self {
+                Cause::NoSnapshot(_) if matches!(first, Cause::FirstSnapshotFails(_)) => true,
+                // These have to be fixed in any case.
+                Cause::NoCoordinator
+                | Cause::ClusterDown(_)
+                | Cause::StoresDown(_)
+                | Cause::StoresBlock(_) => false,
+                Cause::FirstFlush
+                | Cause::NoSnapshot(_)
+                | Cause::Settling(_)
+                | Cause::Unproven(_)
+                | Cause::JobOverdue(_) => first.stops_log(),
+                _ => self.stops_log() && first.stops_log(),
+            }
+    }
+
+    fn stops_log(&self) -> bool {
+        let is_about_data = matches!(
+            self,
+            Cause::Unsafe(_) | Cause::OlderServe(_) | Cause::VolumeContents(_)
+        );
+        !self.is_warning() && !is_about_data && self.archive_part().is_none()
+    }
+
+    /// Returns the error that it quotes.
+    fn reason(&self) -> Option<Reason> {
+        Some(match self {
+            Cause::Paused(Some(pause)) if pause.is_error() => Reason::of(pause.message.as_ref()?),
+            Cause::Failed { error, .. } => Reason::of(&error.text()),
+            Cause::Failing { reason, .. } => Reason::of_line(reason).0,
+            Cause::UnreadableArchive(problem) | Cause::UnreadableStates(problem) => {
+                Reason::of_storage(problem)
+            }
+            Cause::FirstSnapshotFails(problem) | Cause::SnapshotFails(problem) => {
+                Reason::of(problem)
+            }
+            Cause::JobOverdue(job) | Cause::JobRefused(job) => Reason::of(&job.problem()),
+            _ => return None,
+        })
+    }
+
+    fn storage_fault(&self) -> Option<StorageFault> {
+        self.reason()?.fault
     }
 
     /// Returns the part of the archive that it concerns, as `check` names it; `None` if it concerns the writing of the log.
@@ -280,39 +371,62 @@ impl Cause<'_> {
             advice.map_commands(|command| command.with(&Argument::Archive, &format!("-s {url}")))
         };
 
+        let remedy = self
+            .storage_fault()
+            .map_or("fix the cause", StorageFault::remedy);
+        let has_serve = task.own_state.is_some() || task.job_reports.coordinator.is_some();
+        let until_retry: Advice = if has_serve {
+            format!("{remedy}; the log resumes by itself").into()
+        } else {
+            format!("{remedy}; the log resumes once `serve` runs").into()
+        };
+        let is_taking_snapshot =
+            task.job_reports.jobs.iter().any(|job| {
+                job.name == SNAPSHOT_JOB && job.due_since.is_some() && job.failures == 0
+            });
+
         match self {
             Cause::Finished => advice!["run ", stop, ", then start a log without an end"],
             Cause::HistoryLost => advice![command!["log resume", Cluster, "--task-name {name} --accept-gaps"], ": the log continues after the gap, with a new snapshot"],
             // A plain `log resume` would be refused.
             Cause::Paused(_) if task.lost_history => Cause::HistoryLost.action(task),
-            Cause::Failed(error) if error.is_fork() => new_log,
-            Cause::Paused(_) | Cause::Failed(_) => advice!["fix the cause, then run ", resume],
-            Cause::WaitsForRestore(_) => "wait for that restore to finish: the log resumes automatically".into(),
-            Cause::ClusterDown(_) | Cause::StoresDown(_) => "start the TiKVs; the log continues automatically".into(),
-            Cause::NoCoordinator(_) => match settings {
+            Cause::Failed { error, .. } if error.is_fork() => new_log,
+            Cause::Reloading => "none is needed".into(),
+            Cause::Paused(Some(pause)) if is_brief(pause) => "none is needed while `serve` runs; if this lasts, see its log".into(),
+            Cause::Paused(_) | Cause::Failed { .. } if task.pause.is_some_and(is_retried) => until_retry,
+            Cause::Paused(pause) if !pause.is_some_and(Pause::is_error) => advice!["to end the pause, run ", resume],
+            Cause::Paused(_) | Cause::Failed { .. } => advice!["{remedy}, then run ", resume],
+            Cause::WaitsForRestore(_) => "none is needed; the log resumes by itself after that restore".into(),
+            Cause::ClusterDown(_) | Cause::StoresDown(_) | Cause::StoresBlock(_) => "start the TiKVs that are down; the log continues by itself".into(),
+            Cause::NoCoordinator => match settings {
                 Some(JobSettings { host, .. }) => advice!["restart the `serve` that ran on host {host} with all of its settings, such as ", serve, "; its log shows why it stopped"],
                 None => advice!["if a `serve` was running, restart it with the same settings; otherwise run one ", serve, " for the whole cluster"],
             },
             Cause::NoSidecar(_) | Cause::CapturedRemotely(_) => advice!["restart the `serve` that has stopped, or run ", serve, ": with `--store-address` next to each store, or once for the whole cluster if TiKV is to write the log"],
             Cause::Failing { is_broken: true, .. } => advice!["if it does not continue within minutes, ", new_log],
+            Cause::Failing { .. } if self.storage_fault().is_some() => until_retry,
             Cause::Failing { reason, .. } => {
-                let action = Advice::parse(reason.splitn(3, "; ").nth(2).unwrap_or("fix the reported cause"));
+                let action = Reason::of_line(reason).1.unwrap_or(until_retry);
                 match task.next_attempt {
                     Some(at) => advice![action, ". The next attempt is at {at}"],
                     None => action,
                 }
             }
-            Cause::Loading => "wait a few seconds".into(),
+            Cause::Loading => "none is needed; this takes a few seconds".into(),
             Cause::LoadHangs(_) => "see the log of `serve` for the cause".into(),
             Cause::Lag { held_by: Some(HeldBy { lock: Some(_), .. }), .. } => "commit or roll back the transaction that holds the lock, or stop its client".into(),
             Cause::Lag { .. } => "check for long transactions, stores that are down and a slow storage; the log of `serve` has details".into(),
-            Cause::FirstFlush => "wait for one flush interval; the log misses no changes meanwhile".into(),
-            Cause::UnreadableArchive(_) => format!("check that {url} is available, and that this process may read and list it").into(),
-            Cause::FirstSnapshotFails(_) | Cause::SnapshotFails(_) => "fix the cause; `serve` retries the snapshot".into(),
+            Cause::FirstFlush => "none is needed; the log misses no changes meanwhile".into(),
+            Cause::UnreadableArchive(_) => match self.storage_fault() {
+                Some(StorageFault::Credentials) => format!("if the credentials were replaced, {remedy}, and use them for this command too").into(),
+                _ => "check that the storage is available, and that this process may read and list it".into(),
+            },
+            Cause::FirstSnapshotFails(_) | Cause::SnapshotFails(_) => format!("{remedy}; `serve` retries the snapshot").into(),
+            Cause::NoSnapshot(_) if is_taking_snapshot => "none is needed; `serve` is taking a snapshot".into(),
             Cause::NoSnapshot(defect) | Cause::Refused(defect) | Cause::Inexact(defect) | Cause::Unproven(defect) => {
                 with_archive(&defect.action)
             }
-            Cause::Settling(_) => "no action is needed while `serve` runs".into(),
+            Cause::Settling(_) => "none is needed while `serve` runs".into(),
             Cause::VerificationFailed(run) if run.is_lost_meta() => "copy the missing file of `v1/backupmeta` back, or wait for the snapshot that `serve` takes; then verify the latest time".into(),
             Cause::VerificationFailed(_) | Cause::EarlierVerificationFailed(_) => format!("check the archive with `tikv-pitr verify data -s {url}`, then verify again").into(),
             Cause::DamagedSnapshot(_) => advice!["recover the object with `tikv-pitr archive repair -s {url} --from COPY`; if there is no other snapshot, take \
@@ -328,8 +442,8 @@ impl Cause<'_> {
             ).into(),
             Cause::Difference(_) => "restore these keys from a time outside that interval, and find out which client wrote them past the log".into(),
             Cause::JobOverdue(job) | Cause::JobRefused(job) => match job.current_failure() {
-                Some(failure) if !failure.action.is_empty() => Advice::parse(&failure.action),
-                Some(_) => "fix the cause; `serve` retries the job".into(),
+                Some(failure) if !failure.action.is_empty() && self.storage_fault().is_none() => Advice::parse(&failure.action),
+                Some(_) => format!("{remedy}; `serve` retries the job").into(),
                 None => "see the log of `serve`, and check the storage; if the job makes no progress, restart `serve`".into(),
             },
             Cause::IndexRepair => advice!["run the SQL that a restore prints, or take a snapshot: ", NextCommand::snapshot_create()],
@@ -344,47 +458,53 @@ impl Cause<'_> {
 
 impl fmt::Display for Cause<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let reason = self.reason().map(|it| it.to_string()).unwrap_or_default();
+        let failure = |f: &mut fmt::Formatter<'_>, stores: Option<String>| match (
+            stores,
+            self.storage_fault(),
+        ) {
+            (Some(stores), Some(_)) => write!(f, "{stores} cannot write to the archive: {reason}"),
+            (None, Some(_)) => write!(f, "the log cannot be written to the archive: {reason}"),
+            (Some(stores), None) => write!(f, "the log fails at {stores}: {reason}"),
+            (None, None) => write!(f, "the log fails: {reason}"),
+        };
         match self {
-            Cause::Finished => f.write_str("it has reached its configured end time"),
+            Cause::Finished => f.write_str("the log has reached its configured end time"),
             Cause::HistoryLost => {
-                f.write_str("it was paused until GC removed history that it needs")
+                f.write_str("the log was paused until GC removed history that it needs")
             }
-            Cause::Paused(None) => f.write_str("it is paused"),
-            Cause::Paused(Some(pause)) => write!(f, "it is paused {}", pause.one_line()),
-            Cause::Failed(error) => write!(f, "it failed, {error}"),
+            Cause::Paused(None) => f.write_str("the log is paused"),
+            Cause::Paused(Some(_)) if self.storage_fault().is_some() => failure(f, None),
+            Cause::Paused(Some(pause)) => write!(f, "the log is paused {}", Reason::of(&pause.one_line())),
+            Cause::Reloading => f.write_str("`serve` has paused the log for a few seconds, so that the stores reload it"),
+            Cause::Failed { error, others } => failure(f, Some(with_others(error.store_id(), *others))),
             Cause::WaitsForRestore(stores) => write!(
                 f,
-                "it waits at {} while BR restores into the cluster",
+                "the log waits at {} while BR restores into the cluster",
                 list(stores)
             ),
             Cause::ClusterDown(stores) => write!(f, "no TiKV can be reached: {}", list(stores)),
             Cause::StoresDown(stores) => write!(
                 f,
-                "{} cannot be reached: regions with most of their replicas there can neither be written nor logged",
+                "{} cannot be reached",
                 list(stores)
             ),
-            Cause::NoCoordinator(stores) => write!(
-                f,
-                "TiKV writes its log at {}, but no process coordinates it, so the checkpoint does not advance",
-                list(stores)
-            ),
+            Cause::StoresBlock(stores) => write!(f, "{} cannot be reached, and the log has stopped", list(stores)),
+            Cause::NoCoordinator => f.write_str("TiKV writes the log, but no process coordinates it: `serve` has stopped, or cannot reach PD"),
             Cause::NoSidecar(stores) => write!(f, "no sidecar runs for {}", list(stores)),
             Cause::CapturedRemotely(stores) => write!(
                 f,
                 "no sidecar runs for {}, so another one captures the changes",
                 list(stores)
             ),
-            Cause::Failing { store, reason, .. } => {
-                let what = reason.split("; ").next().unwrap_or_default();
-                match store {
-                    Some(store) => write!(f, "it fails at {}, {what}", list(&[store])),
-                    None => f.write_str(what),
-                }
+            Cause::Failing { stores, .. } => {
+                let first = stores.first();
+                failure(f, first.map(|first| with_others(first.store_id, stores.len() - 1)))
             }
-            Cause::Loading => f.write_str("its archive has not been read yet"),
+            Cause::Loading => f.write_str("the archive has not been read yet"),
             Cause::LoadHangs(time) => write!(
                 f,
-                "it has been loading for {} and captures nothing",
+                "the log has been loading for {} and captures nothing",
                 format_duration(*time)
             ),
             Cause::Lag {
@@ -394,19 +514,19 @@ impl fmt::Display for Cause<'_> {
             } => {
                 write!(
                     f,
-                    "it lags by {seconds:.0} s, more than {}",
+                    "the log lags by {seconds:.0} s, more than {}",
                     format_duration(*limit)
                 )?;
                 held_by.map_or(Ok(()), |held| write!(f, ", held by {held}"))
             }
-            Cause::FirstFlush => f.write_str("it is waiting for the first flush"),
-            Cause::UnreadableArchive(problem) => write!(f, "its archive cannot be read: {problem}"),
-            Cause::CheckpointLost => f.write_str("the checkpoint is missing from its archive"),
-            Cause::FirstSnapshotFails(problem) => write!(
+            Cause::FirstFlush => f.write_str("the log is waiting for the first flush"),
+            Cause::UnreadableArchive(_) => write!(f, "the archive cannot be read: {reason}"),
+            Cause::CheckpointLost => f.write_str("the checkpoint is missing from the archive"),
+            Cause::FirstSnapshotFails(_) => write!(
                 f,
-                "its first snapshot fails, so nothing can be restored: {problem}"
+                "the first snapshot fails, so nothing can be restored: {reason}"
             ),
-            Cause::SnapshotFails(problem) => write!(f, "no new snapshot can be taken, {problem}"),
+            Cause::SnapshotFails(_) => write!(f, "no new snapshot can be taken: {reason}"),
             Cause::NoSnapshot(defect) | Cause::Refused(defect) => {
                 write!(f, "the latest state cannot be restored: {}", defect.cause)
             }
@@ -423,7 +543,7 @@ impl fmt::Display for Cause<'_> {
                 })
             }
             Cause::VerificationFailed(run) | Cause::EarlierVerificationFailed(run) => {
-                write!(f, "the last `verify {}` {}", run.kind.as_str(), run.line())
+                write!(f, "the last `verify {}` {}", run.kind.as_str(), Reason::of(&run.line()))
             }
             Cause::DamagedSnapshot(DamagedSnapshot { at, what }) => write!(
                 f,
@@ -441,8 +561,8 @@ impl fmt::Display for Cause<'_> {
                     ),
                 }
             }
-            Cause::UnreadableStates(problem) => {
-                write!(f, "the long-term states cannot be read: {problem}")
+            Cause::UnreadableStates(_) => {
+                write!(f, "the long-term states cannot be read: {reason}")
             }
             Cause::EarlierLoss => {
                 f.write_str("objects that earlier points in time need are missing or damaged")
@@ -456,10 +576,10 @@ impl fmt::Display for Cause<'_> {
                 write!(f, "the log was found to differ from the cluster: {what}")
             }
             Cause::JobOverdue(job) => {
-                write!(f, "the job {} is overdue: {}", job.title(), job.problem())
+                write!(f, "the job {} is overdue: {reason}", job.title())
             }
             Cause::JobRefused(job) => {
-                write!(f, "the job {} does not run: {}", job.title(), job.problem())
+                write!(f, "the job {} does not run: {reason}", job.title())
             }
             Cause::Conflict(what) => f.write_str(what),
             Cause::Pinned(pinned) => pinned.fmt(f),
@@ -467,6 +587,19 @@ impl fmt::Display for Cause<'_> {
             Cause::Unsafe(hazard) => f.write_str(&hazard.what),
             Cause::VolumeContents(fault) => f.write_str(&fault.reason),
         }
+    }
+}
+
+/// Returns whether the coordinator ends a pause by itself, again and again until the log works.
+fn is_retried(pause: &Pause) -> bool {
+    pause.cause() == PauseCause::TemporaryFailure
+}
+
+/// Names the first store of several that fail in the same way.
+fn with_others(store_id: u64, others: usize) -> String {
+    match others {
+        0 => format!("store {store_id}"),
+        _ => format!("store {store_id} and {others} more"),
     }
 }
 

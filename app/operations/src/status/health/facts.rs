@@ -2,11 +2,14 @@
 
 use std::time::Duration;
 
+use pitr_format::Ts;
 use pitr_foundation::cluster::members;
 use pitr_foundation::cluster::pause_key::Pause;
 use pitr_foundation::cluster::task_state::{self, HeldBy, StateOnStore, TaskOnStore, TaskState};
+use pitr_foundation::time;
 use pitr_timeline::recovery_window::{ArchiveState, RecoveryWindow};
 
+use crate::log::flush_pace::DEFAULT_FLUSH_SECONDS;
 use crate::log::job_reports::JobReports;
 use crate::log::long_term::LongTermStatus;
 use crate::log::status::{StoreError, TaskReport};
@@ -14,6 +17,9 @@ use crate::preflight::hazards::Hazard;
 use crate::retention::pinned::PinnedData;
 use crate::status::sidecar_status::{SidecarStatus, TaskStatus};
 use crate::volumes::logged::VolumeFault;
+
+/// Enough for the election of new leaders after the loss of a store.
+const STALL_MARGIN: Duration = Duration::from_secs(60);
 
 /// Everything that decides the health of a task.
 #[derive(Debug)]
@@ -34,6 +40,11 @@ pub struct TaskFacts<'a> {
     pub(super) stores: Vec<TaskOnStore>,
     /// All stores, with the reason if one cannot be reached.
     pub(super) tikvs: &'a [TaskOnStore],
+    pub(super) start: Ts,
+    /// The end of the log, or its start until the first flush.
+    pub(super) checkpoint: Ts,
+    /// The age of the checkpoint, also while `lag_seconds` is not measured.
+    pub(super) checkpoint_age: Duration,
     pub(super) lag_seconds: f64,
     pub(super) held_by: Option<&'a HeldBy>,
     /// Whether PD had a checkpoint before the archive was read; `None` until it was read.
@@ -50,6 +61,13 @@ pub struct TaskFacts<'a> {
 }
 
 impl<'a> TaskFacts<'a> {
+    /// Returns whether the checkpoint is older than the flush interval explains.
+    pub(super) fn is_stalled(&self) -> bool {
+        let pace = self.job_reports.flush_pace();
+        let seconds = pace.map_or(DEFAULT_FLUSH_SECONDS, |pace| pace.interval_seconds);
+        self.checkpoint_age > Duration::from_secs(2 * seconds) + STALL_MARGIN
+    }
+
     /// The facts that a command has read from PD, the stores and the archive.
     pub fn of_report(task: &'a TaskReport) -> Self {
         TaskFacts {
@@ -67,6 +85,9 @@ impl<'a> TaskFacts<'a> {
             next_attempt: None,
             stores: task.stores.clone(),
             tikvs: &task.stores,
+            start: Ts::new(task.start_ts),
+            checkpoint: Ts::new(task.checkpoint),
+            checkpoint_age: Duration::from_secs(task.lag_seconds as u64),
             lag_seconds: task.lag_seconds,
             held_by: task_state::first_blocker(&task.stores),
             has_flushed: Some(task.checkpoint > task.start_ts),
@@ -97,6 +118,8 @@ impl<'a> TaskFacts<'a> {
         let is_own = leads && process.tasks.len() <= 1;
         let published = task.cluster.snapshot_problem.as_deref().filter(|_| !is_own);
         let snapshot_problem = task.snapshot_problem.as_deref().or(published);
+        let checkpoint = task.checkpoint.as_ref().map(time::Shown::ts);
+        let checkpoint = checkpoint.unwrap_or(Ts::new(task.start_ts));
         TaskFacts {
             name: &task.name,
             storage: &task.storage,
@@ -111,6 +134,9 @@ impl<'a> TaskFacts<'a> {
             next_attempt: task.next_attempt.as_deref(),
             stores,
             tikvs: &task.cluster.stores,
+            start: Ts::new(task.start_ts),
+            checkpoint,
+            checkpoint_age: time::lag(time::local_now(), checkpoint),
             // It is measured only while the task runs.
             lag_seconds: match task.state {
                 TaskState::Running => task.lag_seconds.unwrap_or_default(),

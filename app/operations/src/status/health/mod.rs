@@ -8,6 +8,8 @@ use std::cmp::Reverse;
 use std::time::Duration;
 
 use pitr_archive::verdict::Grade;
+use pitr_coordinator::leadership::PauseCause;
+use pitr_foundation::cluster::pause_key::Pause;
 use pitr_foundation::cluster::task_state::{StateOnStore, TaskOnStore, TaskState};
 use pitr_timeline::last_runs::Outcome;
 use pitr_timeline::recovery_window::Defect;
@@ -22,6 +24,9 @@ pub const LAG_LIMIT: Duration = Duration::from_secs(600);
 /// The failure of the retention job while the user has not said where the full backups of BR are. Unlike others, it is a fault.
 pub const LOG_OF_BR: &str =
     "BR began this log, and `--retention` could delete what its full backups need";
+
+/// How the coordinator explains the pause with which it repairs a missed event.
+const RELOAD_MESSAGE_END: &str = "this pause ends by itself";
 
 /// Returns all findings about a task. Those that leave it unprotected come first, and a cause precedes its consequences.
 pub fn assess<'a>(task: &'a TaskFacts<'a>, lag_limit: Duration) -> Vec<Cause<'a>> {
@@ -41,12 +46,49 @@ pub fn assess<'a>(task: &'a TaskFacts<'a>, lag_limit: Duration) -> Vec<Cause<'a>
     causes
 }
 
+/// Omits the findings that follow from an earlier one.
+pub fn without_consequences<'a>(causes: &'a [Cause<'a>]) -> impl Iterator<Item = &'a Cause<'a>> {
+    let is_independent = |(at, cause): &(usize, &Cause<'_>)| {
+        !causes[..*at]
+            .iter()
+            .any(|earlier| cause.follows_from(earlier))
+    };
+    causes
+        .iter()
+        .enumerate()
+        .filter(is_independent)
+        .map(|(_, cause)| cause)
+}
+
 fn assess_state<'a>(task: &'a TaskFacts<'a>, causes: &mut Vec<Cause<'a>>) {
     causes.extend(task.lost_history.then_some(Cause::HistoryLost));
-    if task.pause.is_some() || task.own_state == Some(&TaskState::Paused) {
-        causes.push(Cause::Paused(task.pause));
-    }
-    causes.extend(task.errors.iter().map(Cause::Failed));
+    // Every store may have recorded an error. A broken history matters most.
+    let worst = task
+        .errors
+        .iter()
+        .min_by_key(|error| (!error.is_fork(), !error.is_gap()));
+    let failed = worst.map(|error| Cause::Failed {
+        error,
+        others: task.errors.len() - 1,
+    });
+    let paused = match task.pause {
+        Some(pause) if is_brief(pause) && !task.is_stalled() => Some(Cause::Reloading),
+        // The pause only repeats the error.
+        Some(pause) if pause.is_error() && failed.is_some() => None,
+        Some(pause) => Some(Cause::Paused(Some(pause))),
+        None => (task.own_state == Some(&TaskState::Paused)).then_some(Cause::Paused(None)),
+    };
+    causes.extend(failed);
+    causes.extend(paused);
+}
+
+/// Returns whether `serve` has made a pause to let the stores load the task again, and ends it within seconds.
+fn is_brief(pause: &Pause) -> bool {
+    pause.cause() == PauseCause::Renewal
+        || pause
+            .message
+            .as_ref()
+            .is_some_and(|why| why.ends_with(RELOAD_MESSAGE_END))
 }
 
 fn assess_writers<'a>(task: &'a TaskFacts<'a>, causes: &mut Vec<Cause<'a>>) {
@@ -58,15 +100,15 @@ fn assess_writers<'a>(task: &'a TaskFacts<'a>, causes: &mut Vec<Cause<'a>>) {
             .collect();
         (!stores.is_empty()).then_some(stores)
     };
-    let failing = |store, state: &'a TaskState| match state {
+    let failing = |stores, state: &'a TaskState| match state {
         TaskState::Failing { reason, gap, .. } => Some(Cause::Failing {
-            store,
+            stores,
             reason,
             is_broken: *gap,
         }),
         _ => None,
     };
-    causes.extend(task.own_state.and_then(|state| failing(None, state)));
+    causes.extend(task.own_state.and_then(|state| failing(Vec::new(), state)));
     // Without a pause key in PD, the sidecar has paused by itself.
     if task.pause.is_none() {
         let waiting = select(|store| store.state == StateOnStore::Known(TaskState::Paused));
@@ -80,20 +122,24 @@ fn assess_writers<'a>(task: &'a TaskFacts<'a>, causes: &mut Vec<Cause<'a>>) {
     match down.len() {
         0 => {}
         count if count == task.tikvs.len() => causes.push(Cause::ClusterDown(down)),
+        _ if task.pause.is_none() && task.is_stalled() => causes.push(Cause::StoresBlock(down)),
         _ => causes.push(Cause::StoresDown(down)),
     }
     causes.extend(
-        select(|store| store.state == StateOnStore::NotCoordinated).map(Cause::NoCoordinator),
+        select(|store| store.state == StateOnStore::NotCoordinated).map(|_| Cause::NoCoordinator),
     );
     let unserved =
         select(|store| store.state == StateOnStore::NoSidecar && store.read_from.is_none());
     causes.extend(unserved.map(Cause::NoSidecar));
     causes.extend(task.older_serve.map(Cause::OlderServe));
     causes.extend(select(|store| store.read_from.is_some()).map(Cause::CapturedRemotely));
-    causes.extend(task.stores.iter().find_map(|store| match &store.state {
-        StateOnStore::Known(state) => failing(Some(store), state),
-        _ => None,
-    }));
+    let failing_stores =
+        select(|store| matches!(store.state, StateOnStore::Known(TaskState::Failing { .. })));
+    if let Some(stores) = failing_stores
+        && let StateOnStore::Known(state) = &stores[0].state
+    {
+        causes.extend(failing(stores.clone(), state));
+    }
 }
 
 fn assess_progress<'a>(task: &'a TaskFacts<'a>, limit: Duration, causes: &mut Vec<Cause<'a>>) {
