@@ -100,8 +100,12 @@ SECTIONS = {
         ),
         Metric(
             "tikv_pitr_protected", "gauge", "0 or 1", ("task", "cause"),
-            "1 if new writes will be restorable, as in `status`. `cause` is the most important finding, such as `paused`, `lag`, `first_flush`, "
-            "`no_snapshot`, `unreadable`, `refused`, `inexact`, `cluster_down`, `job_overdue`, `unknown` (PD does not answer), or `none`",
+            "1 if new writes will be restorable, as in `status`. `cause` is [the most important finding](alerts.md#tikvpitrnotprotected), or `none`. "
+            "Without a task, `task` is empty",
+        ),
+        Metric(
+            "tikv_pitr_warning", "gauge", "0 or 1", ("task", "cause"),
+            "1 for each [finding](alerts.md#tikvpitrneedsattention) that does not end the protection; absent without one",
         ),
         Metric(
             "tikv_pitr_pinned_bytes", "gauge", "bytes", ("task", "pin"),
@@ -161,7 +165,7 @@ SECTIONS = {
     "Flush": [
         Metric(
             "tikv_pitr_flush_interval_seconds", "gauge", "seconds", (),
-            "maximum time between flushes: `log-backup.max-flush-interval`, of TiKV if it writes the log",
+            "time between two flushes of a store: the interval that `serve` requests, or else `log-backup.max-flush-interval`",
         ),
         Metric("tikv_log_backup_flush_duration_sec", "histogram", "seconds", ("stage",), "duration of each flush stage: `generate_metadata`, `save_files`"),
         Metric("tikv_log_backup_flush_file_size", "histogram", "bytes", (), "size of each log file"),

@@ -64,7 +64,7 @@ CHECKPOINT = f"({by_task('tikv_log_backup_store_checkpoint_ts')} > 0 or {by_task
 FINISHED = of_cluster("tikv_pitr_store_state", 'state="finished"')
 # By the clock, because the reported lag stands still while a task is paused or fails.
 LAG = f"({age(CHECKPOINT)} or {by_task('tikv_pitr_checkpoint_lag_seconds')}) unless on (task) {FINISHED} == 1"
-LAG_LIMIT = f"2 * max({of_cluster('tikv_pitr_flush_interval_seconds')})"
+LAG_LIMIT = f"2 * max({of_cluster('tikv_pitr_flush_interval_seconds')}) + 90"
 FINDINGS = "max by (task, cause) (2 - " + of_cluster("tikv_pitr_protected", 'cause!="none"') + ")"
 TROUBLED_STORES = of_cluster("tikv_pitr_store_state", 'state=~"loading|paused|failing|no_sidecar|not_.*"')
 # An alert about missing processes may have no job.
@@ -78,7 +78,7 @@ FIRST_SCREEN: list[list[Stat | Chart]] = [
     [
         Stat(
             "Protected", "Whether new writes will be restorable, as in `tikv-pitr status`.",
-            f"min by (task) ({PROTECTED}) or on () 0 * {TASKS} or on () vector({NONE})", "none",
+            f"min by (task) ({PROTECTED}) or on () vector({NONE})", "none",
             texts=((1, "yes", GREEN), (0, "no", RED), (NONE, "no process responds", RED)),
         ),
         Stat("Data at risk", "The writes that you would lose if the cluster failed now.", LAG, "s", ((None, GREEN), (360, ORANGE), (600, RED))),
@@ -91,14 +91,14 @@ FIRST_SCREEN: list[list[Stat | Chart]] = [
     [
         Stat(
             "What is wrong", "The most important finding about each task, and stores that may block its checkpoint. `tikv-pitr status` gives the action.",
-            f"{FINDINGS} or max by (task, store, state) ({TROUBLED_STORES} == 1) or on () {named(f'({TASKS} == 0) + 2', 'cause', 'no task')}"
+            f"{FINDINGS} or max by (task, store, state) ({TROUBLED_STORES} == 1)"
             f" or on () {named(f'0 * {TASKS}', 'cause', 'nothing')}",
             "string", ((None, GREEN), (1, ORANGE), (2, RED)), legend="{{task}} {{cause}} {{store}} {{state}}",
         ),
         Stat(
             "Firing alerts", "Each alert has a runbook in docs/alerts.md. This needs the rules of alerts.yml.",
-            f"max by (alertname, task) ({ALERTS}) or on () {named(f'0 * {TASKS}', 'alertname', 'none')}",
-            "string", ((None, GREEN), (1, RED)), legend="{{alertname}} {{task}}",
+            f"max by (alertname, task, cause) ({ALERTS}) or on () {named(f'0 * {TASKS}', 'alertname', 'none')}",
+            "string", ((None, GREEN), (1, RED)), legend="{{alertname}} {{task}} {{cause}}",
         ),
         Stat(
             "Last successful restore", "The time since a test restore or a real one succeeded. `serve` tests one every day.",
@@ -108,8 +108,8 @@ FIRST_SCREEN: list[list[Stat | Chart]] = [
     ],
     [
         Chart(
-            "Checkpoint lag", "It should stay below two flush intervals. The cluster also has to retain this much history.", "s",
-            {LAG: "{{task}}", LAG_LIMIT: "two flush intervals"},
+            "Checkpoint lag", "It should stay below two flush intervals and 90 s. The cluster also has to retain this much history.", "s",
+            {LAG: "{{task}}", LAG_LIMIT: "limit of the alert"},
         ),
         Chart(
             "Memory in use", "What each process has reserved of its `memory-budget`.", "bytes", {of_process("tikv_log_backup_heap_memory"): "{{instance}}"},

@@ -53,6 +53,7 @@ class Metrics(unittest.TestCase):
         rules = (ROOT / "monitoring" / "alerts.yml").read_text()
         alerts = re.findall(r"- alert: (\w+).*?runbook_url: (\S+)", rules, re.S)
         self.assertEqual([link for _, link in alerts], [f"docs/alerts.md#{name.lower()}" for name, _ in alerts])
+        self.assertLessEqual(len(alerts), 10)
         sections = re.findall(r"^## (TikvPitr\w+)$", (ROOT / "docs" / "alerts.md").read_text(), re.M)
         self.assertEqual(sections, list(dict.fromkeys(name for name, _ in alerts)))
 

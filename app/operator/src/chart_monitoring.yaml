@@ -49,7 +49,7 @@ spec:
   podMetricsEndpoints:
     - port: metrics
       relabelings:
-        # Only the active replica responds. With `tikv-pitr` in the job, the others would raise TikvPitrSidecarGone.
+        # Only the active replica responds. With `tikv-pitr` in the job, the others would raise TikvPitrProcess.
         - targetLabel: job
           replacement: pitr-operator
 {{- end }}

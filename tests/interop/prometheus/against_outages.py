@@ -15,7 +15,7 @@ from interop.launchers.tikv_stores import TikvCluster, server
 from interop.prometheus.against_prometheus import Scraped
 
 LIMIT_SECONDS, LAG_LIMIT = 400, "40s"
-OUTAGE_ALERTS = {"Fails", "Lag", "Nobody", "SidecarGone", "NotRestorable", "Hole", "ProofFailed"}
+OUTAGE_ALERTS = {"failing", "unreadable", "lag", "Lag", "Nobody", "down", "refused", "earlier_loss", "check_failed"}
 
 
 class Outages(Scraped):
@@ -65,7 +65,7 @@ class Outages(Scraped):
 
         end(minio.process, signal.SIGTERM)
         client.begin().put_together([b"key"], [b"written during the outage"])
-        self.expect("protected: no, .*storage.*\naction: ", "Not protected since .*storage", 0, {"Fails", "FlushFails"})
+        self.expect("protected: no, .*storage.*\naction: ", "Not protected since .*storage", 0, {"failing"})
         minio.start()
         self.expect_recovery()
 
@@ -77,7 +77,7 @@ class Outages(Scraped):
         transaction = client.begin()
         transaction.ttl = 3_600_000
         transaction.prewrite(b"locked", b"value", b"locked")
-        self.expect("protected: no, .*lags.*held by", "Not protected since .*lags", 0, {"Lag"})
+        self.expect("protected: no, .*lags.*held by", "Not protected since .*lags", 0, {"lag"})
         transaction.commit([b"locked"])
         self.expect_recovery()
 
@@ -87,7 +87,7 @@ class Outages(Scraped):
             log.rename(elsewhere)
         self.place.tikv_pitr("gaps", "-s", url, ends=(20,))
         # A snapshot follows at once, so only earlier times stay lost.
-        self.expect("protected: yes; .*earlier points in time", "Protected, but .*earlier points in time", 1, {"Hole"})
+        self.expect("protected: yes; .*earlier points in time", "Protected, but .*earlier points in time", 1, {"earlier_loss"})
         for log, elsewhere in logs.items():
             elsewhere.rename(log)
         self.place.tikv_pitr("gaps", "-s", url)

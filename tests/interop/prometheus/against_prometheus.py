@@ -39,9 +39,8 @@ DAY = 86400
 SECOND = 262144 * 1000
 TABLE = {metric.name: metric for metrics in SECTIONS.values() for metric in metrics}
 REACHED, INTERVAL = 'tikv_pitr_coordinator_checkpoint_ts{task="t"}', "tikv_pitr_flush_interval_seconds"
-STATUS, PROOF = 'tikv_log_backup_task_status{task="t"}', 'tikv_pitr_last_proof_ts{{task="t",outcome="{}"}}'
-VERIFIED = 'tikv_pitr_last_verification_ts{{task="t",kind="live",outcome="{}"}}'
-UPKEEP = 'tikv_pitr_upkeep_failures{{task="t",work="{}"}}'
+PROOF = 'tikv_pitr_last_proof_ts{{task="t",outcome="{}"}}'
+PROTECTED, WARNING = 'tikv_pitr_protected{{task="t",cause="{}"}}', 'tikv_pitr_warning{{task="t",cause="{}"}}'
 # When a case is judged, in minutes.
 AT = 120
 
@@ -51,111 +50,115 @@ def behind(seconds):
     return f"{-seconds * SECOND}+{60 * SECOND}x{AT}"
 
 
-# For each alert and severity: series with which it fires, and series with which it does not, in promtool's notation. Time begins
-# at 0 there, so a moment long ago is below 0.
-CASES = {
-    ("TikvPitrLag", "warning"): ({REACHED: behind(361), INTERVAL: "180"}, {REACHED: behind(359), INTERVAL: "180"}),
-    ("TikvPitrLag", "critical"): ({REACHED: behind(601), INTERVAL: "180"}, {REACHED: behind(601), INTERVAL: "900"}),
-    ("TikvPitrPaused", "warning"): ({STATUS: "1"}, {STATUS: "0"}),
-    ("TikvPitrFails", "critical"): ({STATUS: "2"}, {STATUS: "1"}),
-    ("TikvPitrNoTask", "critical"): ({"tikv_pitr_tasks": "0"}, {"tikv_pitr_tasks": "1"}),
-    ("TikvPitrGcAhead", "critical"): (
-        {'tikv_pitr_gc_margin_seconds{task="t"}': "-1"}, {'tikv_pitr_gc_margin_seconds{task="t"}': "0"},
-    ),
-    ("TikvPitrFlushFails", "warning"): (
-        {'tikv_log_backup_errors{type="flush"}': "0+1"}, {'tikv_log_backup_errors{type="flush"}': "7"},
-    ),
-    ("TikvPitrMemory", "warning"): (
-        {"tikv_log_backup_heap_memory": "91", "tikv_pitr_memory_budget_bytes": "100"},
-        {"tikv_log_backup_heap_memory": "90", "tikv_pitr_memory_budget_bytes": "100"},
-    ),
-    ("TikvPitrDisk", "warning"): (
-        {"tikv_pitr_temp_files_bytes": "1", "tikv_pitr_temp_files_quota_bytes": "100", "tikv_pitr_temp_disk_free_bytes": "1000"},
-        {"tikv_pitr_temp_files_bytes": "0", "tikv_pitr_temp_files_quota_bytes": "0", "tikv_pitr_temp_disk_free_bytes": "99000000"},
-    ),
-    ("TikvPitrSnapshotFails", "warning"): (
-        {'tikv_pitr_snapshot_failures{task="t"}': "2"}, {'tikv_pitr_snapshot_failures{task="t"}': "0"},
-    ),
-    ("TikvPitrRetentionFails", "warning"): (
-        {UPKEEP.format("retention"): "1"}, {UPKEEP.format("retention"): "0", UPKEEP.format("index"): "3"},
-    ),
-    ("TikvPitrJobOverdue", "warning"): (
-        {'tikv_pitr_upkeep_overdue{task="t",work="index",cause="hanging"}': "1"}, {'tikv_pitr_upkeep_overdue{task="t",work="index",cause="none"}': "0"},
-    ),
-    ("TikvPitrDifference", "warning"): ({'tikv_pitr_log_difference{task="t",difference="10 keys"}': "1"}, {'tikv_pitr_log_difference{task="t"}': "0"}),
-    ("TikvPitrPinned", "warning"): ({'tikv_pitr_pinned_bytes{task="t",pin="audit"}': "4096"}, {'tikv_pitr_pinned_bytes{task="t"}': "0"}),
-    ("TikvPitrLongTerm", "critical"): ({'tikv_pitr_long_term_damaged_states{task="t"}': "2"}, {'tikv_pitr_long_term_damaged_states{task="t"}': "0"}),
-    ("TikvPitrLongTerm", "warning"): (
-        {'tikv_pitr_long_term_verified_ts{task="t"}': str(-31 * DAY * SECOND)},
-        {'tikv_pitr_long_term_verified_ts{task="t"}': str(-28 * DAY * SECOND)},
-    ),
-    ("TikvPitrNotRestorable", "critical"): (
-        {'tikv_pitr_protected{task="t",cause="inexact"}': "0"},
-        {'tikv_pitr_protected{task="t",cause="paused"}': "0"},
-    ),
-    ("TikvPitrStandbyLag", "warning"): (
-        {"tikv_pitr_standby_lag_seconds": "601", "tikv_pitr_standby_delay_seconds": "0"},
-        {"tikv_pitr_standby_lag_seconds": "4000", "tikv_pitr_standby_delay_seconds": "3600"},
-    ),
-    ("TikvPitrStandbyStopped", "warning"): (
-        {'tikv_pitr_standby_phase{phase="following"}': "1x30"},
-        {'tikv_pitr_standby_phase{phase="following"}': "1", 'tikv_pitr_standby_phase{phase="blocked"}': "0"},
-    ),
-    ("TikvPitrStandbyDiverged", "critical"): ({"tikv_pitr_standby_diverged": "1"}, {"tikv_pitr_standby_diverged": "0"}),
-    ("TikvPitrStandbyNotReady", "critical"): (
-        {"tikv_pitr_standby_obstacles": "1", "tikv_pitr_standby_position_ts": "1"},
-        {"tikv_pitr_standby_obstacles": "1"},
-    ),
-    ("TikvPitrCopyLag", "warning"): ({'tikv_pitr_copy_lag_seconds{copy="c"}': "1000"}, {'tikv_pitr_copy_lag_seconds{copy="c"}': "400"}),
-    ("TikvPitrCopyFails", "warning"): ({'tikv_pitr_copy_failures{copy="c"}': "1"}, {'tikv_pitr_copy_failures{copy="c"}': "0"}),
-    ("TikvPitrProofOld", "warning"): (
-        {'tikv_pitr_recoverable_from_ts{task="t"}': str(-DAY * SECOND)},
-        {'tikv_pitr_recoverable_from_ts{task="t"}': str(-DAY * SECOND), PROOF.format("proven"): "0"},
-    ),
-    ("TikvPitrProofFailed", "critical"): ({PROOF.format("restored, but not proved"): "7"}, {PROOF.format("restored"): "7"}),
-    ("TikvPitrVerificationFailed", "critical"): ({VERIFIED.format("failed"): "7"}, {VERIFIED.format("passed"): "7"}),
-    ("TikvPitrRestoreSlow", "warning"): (
-        {'tikv_pitr_restore_seconds{task="t"}': "3601", "tikv_pitr_restore_time_limit_seconds": "3600"},
-        {'tikv_pitr_restore_seconds{task="t"}': "3601", "tikv_pitr_restore_time_limit_seconds": "0"},
-    ),
-    ("TikvPitrHole", "critical"): ({PROOF.format("gaps"): "7"}, {PROOF.format("proven"): "7"}),
-    ("TikvPitrHole", "warning"): ({'tikv_pitr_archive_losses{task="t"}': "1"}, {'tikv_pitr_archive_losses{task="t"}': "0"}),
-    ("TikvPitrCertificate", "warning"): (
-        {"tikv_pitr_certificate_expiry_timestamp_seconds": str(13 * DAY)},
-        {"tikv_pitr_certificate_expiry_timestamp_seconds": str(15 * DAY)},
-    ),
-    ("TikvPitrCertificateFiles", "warning"): (
-        {"tikv_pitr_certificate_files_unusable": "1"}, {"tikv_pitr_certificate_files_unusable": "0"},
-    ),
-    ("TikvPitrStoreAlone", "warning"): (
-        {'tikv_pitr_store_state{store="4",task="t",state="no_sidecar"}': "1"},
-        {'tikv_pitr_store_state{store="4",task="t",state="running"}': "1"},
-    ),
-    ("TikvPitrSidecarGone", "warning"): ({'up{job="tikv-pitr"}': "0"}, {'up{job="tikv-pitr"}': "1", 'up{job="node"}': "0"}),
-    # Of two clusters in one job, one loses all its sidecars.
-    ("TikvPitrNobody", "critical"): (
+Series = dict[str, str]
+# For each alert: series with which it fires, and series with which it does not, in promtool's notation. Time begins at 0 there, so a
+# moment long ago is below 0.
+CASES: dict[str, list[tuple[Series, Series]]] = {
+    "TikvPitrNotProtected": [
+        ({PROTECTED.format("inexact"): "0"}, {PROTECTED.format("pinned"): "1"}),
+        ({'tikv_pitr_protected{cause="no_task"}': "0"}, {PROTECTED.format("none"): "1"}),
+    ],
+    # Of two clusters in one job, one loses all its processes.
+    "TikvPitrNobody": [(
         {'tikv_pitr_cluster{cluster_id="1"}': "1x30", 'tikv_pitr_cluster{cluster_id="2"}': "1"},
         {'tikv_pitr_cluster{cluster_id="1"}': "1", 'tikv_pitr_cluster{cluster_id="2"}': "1"},
-    ),
-    ("TikvPitrUnsafeVersion", "warning"): ({'tikv_pitr_version_hazards{task="t"}': "1"}, {'tikv_pitr_version_hazards{task="t"}': "0"}),
-    ("TikvPitrPlaintext", "critical"): ({'tikv_pitr_plaintext_written{task="t"}': "1"}, {'tikv_pitr_plaintext_written{task="t"}': "0"}),
-    ("TikvPitrGcStuck", "warning"): ({"tikv_pitr_gc_driver_stuck": "1"}, {"tikv_pitr_gc_driver_stuck": "0"}),
+    )],
+    "TikvPitrStoreDown": [({WARNING.format("stores_down"): "1"}, {PROTECTED.format("stores_down"): "0"})],
+    "TikvPitrGcAhead": [({'tikv_pitr_gc_margin_seconds{task="t"}': "-1"}, {'tikv_pitr_gc_margin_seconds{task="t"}': "0"})],
+    "TikvPitrLag": [
+        ({REACHED: behind(101), INTERVAL: "5", PROTECTED.format("none"): "1"}, {REACHED: behind(101), INTERVAL: "180", PROTECTED.format("none"): "1"}),
+        ({REACHED: behind(451), INTERVAL: "180", PROTECTED.format("none"): "1"}, {REACHED: behind(451), INTERVAL: "5", PROTECTED.format("paused"): "0"}),
+    ],
+    "TikvPitrNeedsAttention": [
+        ({WARNING.format("job_overdue"): "1"}, {WARNING.format("index_repair"): "1"}),
+        ({PROOF.format("restored, but not proved"): "7"}, {PROOF.format("restored"): "7"}),
+        (
+            {'tikv_pitr_recoverable_from_ts{task="t"}': str(-DAY * SECOND)},
+            {'tikv_pitr_recoverable_from_ts{task="t"}': str(-DAY * SECOND), PROOF.format("proven"): "0"},
+        ),
+        ({'tikv_pitr_long_term_verified_ts{task="t"}': str(-31 * DAY * SECOND)}, {'tikv_pitr_long_term_verified_ts{task="t"}': str(-28 * DAY * SECOND)}),
+        (
+            {'tikv_pitr_restore_seconds{task="t"}': "3601", "tikv_pitr_restore_time_limit_seconds": "3600"},
+            {'tikv_pitr_restore_seconds{task="t"}': "3601", "tikv_pitr_restore_time_limit_seconds": "0"},
+        ),
+        ({"tikv_pitr_gc_driver_stuck": "1"}, {"tikv_pitr_gc_driver_stuck": "0"}),
+    ],
+    "TikvPitrProcess": [
+        ({'up{job="tikv-pitr"}': "0"}, {'up{job="tikv-pitr"}': "1", 'up{job="node"}': "0"}),
+        # The job of TiUP.
+        ({'up{job="overwritten-cluster",instance="a:20190"}': "0"}, {'up{job="overwritten-cluster",instance="pushgateway:9091"}': "0"}),
+        (
+            {"tikv_log_backup_heap_memory": "91", "tikv_pitr_memory_budget_bytes": "100"},
+            {"tikv_log_backup_heap_memory": "90", "tikv_pitr_memory_budget_bytes": "100"},
+        ),
+        (
+            {"tikv_pitr_temp_files_bytes": "1", "tikv_pitr_temp_files_quota_bytes": "100", "tikv_pitr_temp_disk_free_bytes": "1000"},
+            {"tikv_pitr_temp_files_bytes": "0", "tikv_pitr_temp_files_quota_bytes": "0", "tikv_pitr_temp_disk_free_bytes": "99000000"},
+        ),
+        ({"tikv_pitr_certificate_expiry_timestamp_seconds": str(13 * DAY)}, {"tikv_pitr_certificate_expiry_timestamp_seconds": str(15 * DAY)}),
+        ({"tikv_pitr_certificate_files_unusable": "1"}, {"tikv_pitr_certificate_files_unusable": "0"}),
+    ],
+    "TikvPitrCopy": [
+        ({'tikv_pitr_copy_lag_seconds{copy="c"}': "1000"}, {'tikv_pitr_copy_lag_seconds{copy="c"}': "400"}),
+        ({'tikv_pitr_copy_failures{copy="c"}': "1"}, {'tikv_pitr_copy_failures{copy="c"}': "0"}),
+    ],
+    "TikvPitrStandbyBehind": [
+        (
+            {"tikv_pitr_standby_lag_seconds": "601", "tikv_pitr_standby_delay_seconds": "0"},
+            {"tikv_pitr_standby_lag_seconds": "4000", "tikv_pitr_standby_delay_seconds": "3600"},
+        ),
+        ({'tikv_pitr_standby_phase{phase="following"}': "1x30"}, {'tikv_pitr_standby_phase{phase="following"}': "1"}),
+        ({'tikv_pitr_standby_phase{phase="blocked"}': "1"}, {'tikv_pitr_standby_phase{phase="blocked"}': "0"}),
+    ],
+    "TikvPitrStandbyUnusable": [
+        ({"tikv_pitr_standby_diverged": "1"}, {"tikv_pitr_standby_diverged": "0"}),
+        ({"tikv_pitr_standby_obstacles": "1", "tikv_pitr_standby_position_ts": "1"}, {"tikv_pitr_standby_obstacles": "1"}),
+    ],
+}
+# One character for every 15 s. The processes report a cause, `.` for protected, or nothing; the last line is the cause of the alert.
+CAUSES = {"f": "failing", "p": "paused", "l": "loading", ".": "none"}
+HISTORIES = {
+    "a short pause pages nobody": ("....ppp.....", "            "),
+    "neither does a start": ("lll.....", "        "),
+    "the cause changes": ("..ffffffppllff......", "      ffppllffff    "),
+    "a task is resumed in vain": ("ffffff.fff.....", "    ffffffff   "),
+    "the coordinator moves": ("ffffff                ", "            llfff.....", "    ffffffffllfffff   "),
+    "processes disagree": ("ffffffff", "ffffffff", "pppppppp", "    ffff"),
 }
 
 
-def case(alert, severity, series, fires):
+def case(alert: str, series: Series, fires: bool) -> dict[str, object]:
     """A test of promtool: an alert, as the series that Prometheus makes of it."""
     values = {name: value if "x" in value else f"{value}x{AT}" for name, value in series.items()}
     return {
-        "name": f"{alert}, {severity}: {'fires' if fires else 'does not fire'}",
+        "name": f"{alert} {'fires' if fires else 'does not fire'}: {series}",
         "interval": "1m",
         "input_series": [{"series": name, "values": value} for name, value in values.items()],
         "promql_expr_test": [{
-            "expr": f'count(ALERTS{{alertname="{alert}",severity="{severity}",alertstate="firing"}})',
+            "expr": f'count(ALERTS{{alertname="{alert}",alertstate="firing"}})',
             "eval_time": f"{AT}m",
             "exp_samples": [{"labels": "{}", "value": 1}] if fires else [],
         }],
     }
+
+
+def history(name: str, processes: list[str], alerts: str) -> dict[str, object]:
+    series = [
+        {
+            "series": f'tikv_pitr_protected{{job="j",instance="{instance}",task="t",cause="{cause}"}}',
+            "values": " ".join(str(int(letter == ".")) if reported == letter else "stale" for reported in reports),
+        }
+        for instance, reports in enumerate(processes) for letter, cause in CAUSES.items()
+    ]
+    expected = [
+        {
+            "expr": 'count by (cause) (ALERTS{alertname="TikvPitrNotProtected",alertstate="firing"})',
+            "eval_time": f"{15 * step}s",
+            "exp_samples": [] if letter == " " else [{"labels": f'{{cause="{CAUSES[letter]}"}}', "value": 1}],
+        }
+        for step, letter in enumerate(alerts)
+    ]
+    return {"name": name, "interval": "15s", "input_series": series, "promql_expr_test": expected}
 
 
 class Workshop(unittest.TestCase):
@@ -170,31 +173,21 @@ class Workshop(unittest.TestCase):
 
 
 class Rules(Workshop):
-    def test_each_alert_fires_for_its_fault_and_not_without_it(self):
+    def run_promtool(self, tests: list[dict[str, object]], interval: str) -> None:
         # JSON is YAML too.
-        tests = [case(*name, series, fires) for name, both in CASES.items() for series, fires in zip(both, (True, False), strict=True)]
         file = self.place.path("cases.yml")
-        file.write_text(json.dumps({"rule_files": [str(RULES)], "evaluation_interval": "5m", "tests": tests}))
-        promtool = self.prometheus.with_name("promtool")
-        self.place.run(promtool, "check", "rules", RULES)
-        self.place.run(promtool, "test", "rules", file)
-        written = re.findall(r"- alert: (\w+).*?severity: (\w+)", RULES.read_text(), re.S)
-        self.assertEqual(list(CASES), written)
-
-    def test_with_the_job_names_of_tiup_each_fault_raises_one_alert(self) -> None:
-        ours, tikv = (f'tikv_log_backup_task_status{{job="{job}",task="t"}}' for job in ("overwritten-cluster", "tikv"))
-        tests = [
-            case("TikvPitrSidecarGone", "warning", {'up{job="overwritten-cluster",instance="a:20190"}': "0"}, True),
-            case("TikvPitrSidecarGone", "warning", {'up{job="overwritten-cluster",instance="pushgateway:9091"}': "0"}, False),
-            case("TikvPitrPaused", "warning", {ours: "1", tikv: "1"}, True),
-            case("TikvPitrFails", "critical", {ours: "2", tikv: "2"}, True),
-            case("TikvPitrFails", "critical", {tikv: "2"}, True),
-        ]
-        file = self.place.path("cases.yml")
-        file.write_text(json.dumps({"rule_files": [str(RULES)], "evaluation_interval": "5m", "tests": tests}))
+        file.write_text(json.dumps({"rule_files": [str(RULES)], "evaluation_interval": interval, "tests": tests}))
         self.place.run(self.prometheus.with_name("promtool"), "test", "rules", file)
+
+    def test_each_alert_fires_for_its_fault_and_not_without_it(self) -> None:
+        self.place.run(self.prometheus.with_name("promtool"), "check", "rules", RULES)
+        self.run_promtool([case(alert, series, series is pair[0]) for alert, pairs in CASES.items() for pair in pairs for series in pair], "5m")
+        self.assertEqual(list(CASES), re.findall(r"- alert: (\w+)", RULES.read_text()))
         # TiUP replaces these with the name of its cluster.
         self.assertNotRegex(RULES.read_text(), r"env: |cluster: \S*,")
+
+    def test_an_unprotected_task_has_one_alert_until_it_is_protected(self) -> None:
+        self.run_promtool([history(name, processes, alerts) for name, (*processes, alerts) in HISTORIES.items()], "15s")
 
 
 class Dashboard(unittest.TestCase):
@@ -217,7 +210,7 @@ class Scraped(Workshop):
     def start_prometheus(self, targets, security=Plain):
         rules = self.place.path("alerts.yml")
         # Without the patience that keeps an operator's night quiet.
-        rules.write_text(re.sub(r"\n +for: .*", "", RULES.read_text()))
+        rules.write_text(re.sub(r"\n +(for|interval): .*", "", RULES.read_text()).replace("[75s:15s]", "[5s:1s]").replace("[30s]", "[2s]"))
         scraped = {"job_name": JOB, "scheme": security.scheme, "static_configs": [{"targets": targets}]}
         if security is not Plain:
             # Copies, for a test that spoils the sidecar's.
@@ -271,9 +264,9 @@ class Scraped(Workshop):
         self.fail(f"no data: {[target['expr'] for target in empty]}")
 
     def firing(self):
-        """Name and summary of each alert that fires."""
+        """The summary of each alert that fires, by its cause, or by its name if it has none."""
         alerts = json.loads(http(f"http://{self.addr}/api/v1/alerts"))["data"]["alerts"]
-        return {alert["labels"]["alertname"].removeprefix("TikvPitr"): alert["annotations"]["summary"] for alert in alerts}
+        return {alert["labels"].get("cause") or alert["labels"]["alertname"].removeprefix("TikvPitr"): alert["annotations"]["summary"] for alert in alerts}
 
     def wait_for(self, *alerts, seconds=40):
         def all_fire():
@@ -352,9 +345,11 @@ class Healthy(Scraped):
         self.other_targets.write_text(json.dumps([{"targets": [follower, worker.status]}]))
 
         declared = {name: (metric.kind, set(metric.labels)) for name, metric in TABLE.items()}
+        # A healthy cluster has no series of it.
+        warning = {"tikv_pitr_warning": declared["tikv_pitr_warning"]}
 
         def complete():
-            self.said = self.kinds_in(worker.metrics()) | self.exported() | self.kinds_in(http(f"http://{follower}/metrics"))
+            self.said = warning | self.kinds_in(worker.metrics()) | self.exported() | self.kinds_in(http(f"http://{follower}/metrics"))
             return set(self.said) >= set(declared)
 
         self.fleet.wait_running("daily")
@@ -370,15 +365,15 @@ class Healthy(Scraped):
                 kind, labels = self.said[re.sub(r"_sum$", "", name)]
                 self.assertEqual(name.endswith("_sum"), kind == "histogram", query)
                 self.assertLessEqual(set(re.findall(r"(\w+)[=!]", matchers)), labels | {"job", "instance"}, query)
-        self.wait_for("Certificate")
+        self.wait_for("certificate_expires")
         self.assert_panels_have_data(ROWS)
-        broken = {"Fails", "NoTask", "GcAhead", "ProofFailed", "Hole", "Nobody"}
+        broken = {"failing", "no_task", "GcAhead", "check_failed", "refused", "earlier_loss", "Nobody"}
         self.assertFalse(broken & set(self.firing()))
 
         (self.tls / "cert.pem").write_text("half a file")
-        self.wait_for("CertificateFiles")
+        self.wait_for("certificate_files")
         self.issue(days=20)
-        wait_until("the new certificate ends both alerts", 40, lambda: not {"Certificate", "CertificateFiles"} & set(self.firing()))
+        wait_until("the new certificate ends both alerts", 40, lambda: not {"certificate_expires", "certificate_files"} & set(self.firing()))
 
 
 class WithTikv(Scraped):
@@ -417,25 +412,25 @@ class Faults(Scraped):
 
     def test_alerts_fire_for_real_faults(self):
         self.begin(2, lines='memory-budget = "32MiB"\ntemp-file-quota = "16MiB"\n[gc-driver]\nenable = true\nrun-interval = "1s"\n')
-        self.wait_for("SidecarGone", "Nobody")
+        self.wait_for("down", "Nobody")
         self.fleet.start_sidecar(0)
-        self.wait_for("NoTask")
+        self.wait_for("no_task")
 
         archives = {task: self.log_start(task, "--prefix", task) for task in ("away", "damaged", "holed", "old")}
-        self.wait_for("StoreAlone")
+        self.wait_for("no_sidecar")
         client = TxnClient(self.fleet.pd)
         self.write(client, *(f"{task}-1" for task in archives))
         for task in archives:
             self.fleet.wait_checkpoint(task, self.fleet.now())
         self.place.tikv_pitr("log", "pause", "-u", self.fleet.pd, "--task-name", "old")
-        self.wait_for("Paused")
+        self.wait_for("paused")
 
         # A file where a folder was takes nothing. What is written fills memory and disk, and no more: the rest would be given back.
         metas, kept = archives["away"] / "v1" / "backupmeta", self.place.path("kept")
         metas.rename(kept)
         metas.touch()
         self.write(client, *(f"away-{at}" for at in range(45)), size=1 << 20)
-        self.wait_for("Lag", "FlushFails", "Fails", "Memory", "Disk")
+        self.wait_for("failing", "memory", "disk")
         client.ask_pd("UpdateGCSafePoint", safe_point=client.now())
         self.wait_for("GcAhead")
 
@@ -453,11 +448,11 @@ class Faults(Scraped):
         proof = {"verb": "gaps", "at": client.now() - 2 * DAY * SECOND, "until": 0, "outcome": "proven"}
         (archives["old"] / "tikv-pitr" / "last-proof.json").write_text(json.dumps(proof))
         self.fleet.start_sidecar(0)
-        self.wait_for("ProofFailed", "Hole", "ProofOld")
+        self.wait_for("check_failed", "refused", "unchecked")
         # GC is a TiDB's own, once there is one.
         key, value = (base64.b64encode(text).decode() for text in (b"/topology/tidb/10.0.0.1:4000/info", b"{}"))
         self.fleet.etcd("kv/put", {"key": key, "value": value})
-        self.wait_for("GcStuck")
+        self.wait_for("gc_stuck")
 
 
 if __name__ == "__main__":

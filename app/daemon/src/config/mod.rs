@@ -175,7 +175,7 @@ pub struct Config {
     /// off. The default is 1 day. Each archive is also checked for gaps twice a day, and read back within a week. It uses one
     /// processor, and the space of a few regions in `temp-path`. If snapshots are `auto`, the default is a sixth of the keys each day instead.
     pub verify_restore_interval: Span,
-    /// The alert `TikvPitrRestoreSlow` fires if a restore to the present would take longer; 0s: never. The estimate uses the speed of the
+    /// The alert `TikvPitrNeedsAttention` fires if a restore to the present would take longer; 0s: never. The estimate uses the speed of the
     /// last `verify restore`, so it needs `verify-restore-interval` or runs of that command.
     pub restore_time_limit: Span,
     /// Lag above which /healthz fails.
