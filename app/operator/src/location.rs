@@ -76,6 +76,12 @@ impl Location {
         }))
     }
 
+    /// Whether it has a Secret, and `--send-credentials-to-tikv` would be accepted with that.
+    pub fn has_keys_to_send(&self) -> bool {
+        let storage = pitr_storage::backend_of_url(&self.url).unwrap_or_default();
+        self.access.credentials.is_some() && self.clouds.why_no_keys(&storage).is_none()
+    }
+
     /// The master key for this process. That of a Secret is in a file for as long as the directory exists.
     pub async fn keys(&self, api: &KubernetesApi) -> Result<(Keys, Option<TempDir>), Failure> {
         let (url, dir) = match &self.access.master_key {

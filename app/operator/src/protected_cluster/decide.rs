@@ -228,7 +228,7 @@ impl Objects<'_> {
             source,
             "--with-snapshot",
         ];
-        if self.storage.access.credentials.is_some() {
+        if self.storage.has_keys {
             args.push("--send-credentials-to-tikv");
         }
         if self.spec.allow_unsafe_version {

@@ -41,6 +41,8 @@ pub struct Storage {
     pub url: String,
     /// How pods get into it.
     pub access: StorageAccess,
+    /// Whether its Secret has keys that the TiKVs can use. It may only select an identity.
+    pub has_keys: bool,
     /// Changes with the URL and with the data of the Secret.
     pub version: String,
     /// What earlier versions of the operator have stored for the same.

@@ -164,6 +164,7 @@ async fn read_storage(
     let digest =
         |secret: &str| hex::encode(&Sha256::digest(format!("{} {secret}{key}", location.url))[..5]);
     let storage = Storage {
+        has_keys: location.has_keys_to_send(),
         url: location.url.clone(),
         access: location.access.clone(),
         version: digest(&location.secret_version),

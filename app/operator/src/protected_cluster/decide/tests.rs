@@ -72,6 +72,7 @@ fn facts(writer: LogWriter, log: Option<LogFacts>, start: JobState) -> Facts {
                 credentials: Some("keys".to_owned()),
                 service_account: None,
             },
+            has_keys: true,
             version: "v1".to_owned(),
             former_version: "f1".to_owned(),
         }),
