@@ -29,7 +29,8 @@ class KeyedHandler(Handler):
         authorization = self.headers.get("authorization", "")
         caller = match[1] if (match := re.search(r"(?:Credential=|Bearer )(\w+)", authorization)) else authorization
         if self.path.startswith("/identity/"):
-            return self.issue(key.rstrip("/"), caller, dict(urllib.parse.parse_qsl(body.decode())))
+            form = json.loads(body) if body.startswith(b"{") else dict(urllib.parse.parse_qsl(body.decode()))
+            return self.issue(key.rstrip("/"), caller, query | form)
         if caller not in self.server.valid:
             return error(403, "InvalidAccessKeyId")
         self.server.last_caller = caller
@@ -61,6 +62,9 @@ class KeyedBucket(CountingBucket):
         return {
             "PATH": os.environ["PATH"],
             "HOME": str(place.folder),
+            # The bucket refuses to act as a proxy for TLS, so a request for any other host ends there.
+            "HTTPS_PROXY": self.endpoint,
+            "NO_PROXY": "127.0.0.1",
             "AWS_EC2_METADATA_DISABLED": "true",
             "AWS_ENDPOINT_URL_STS": f"{self.endpoint}/identity/sts",
             "GCE_METADATA_HOST": f"127.0.0.1:{self.server_port}",
