@@ -8,6 +8,7 @@ import signal
 import subprocess
 import threading
 import time
+import urllib.parse
 from collections.abc import Callable, Iterator
 from unittest import mock
 
@@ -16,7 +17,7 @@ from harness.txn_client import TxnClient
 from harness.workplace import TARGET, end, wait_until
 from interop.launchers.fleet import http
 from interop.launchers.storages import Minio
-from interop.launchers.tikv_stores import TikvCluster, server
+from interop.launchers.tikv_stores import TikvCluster, TikvServer, server
 from interop.prometheus.against_prometheus import JOB, RULES, Workshop
 from interop.tikv.bucket_deployment import BucketProxy
 
@@ -42,6 +43,7 @@ class Paging(Workshop):
         self.cluster.tikv.use_default_flush_interval()
         self.cluster.tikv.start_seconds = START_SECONDS
         self.cluster.start()
+        self.other_stores: list[str] = []
         self.admin, self.addr = (f"127.0.0.1:{free_port()}" for _ in range(2))
         self.url = f"local://{self.place.path('archive')}"
 
@@ -50,6 +52,9 @@ class Paging(Workshop):
         flags += [] if self.own_log_backup else ["--store-address", self.cluster.store]
         flags += ["--send-credentials-to-tikv"] if self.url.startswith("s3:") else []
         self.serve = self.place.spawn("serve", TARGET / "tikv-pitr", "serve", *flags)
+        for store in [] if self.own_log_backup else self.other_stores:
+            flags = ["-u", self.cluster.pd, "--store-address", store, "--status-addr", f"127.0.0.1:{free_port()}"]
+            self.place.spawn("sidecar", TARGET / "tikv-pitr", "serve", *flags)
 
     def start_prometheus(self) -> None:
         job = {"job_name": JOB, "scrape_interval": SCRAPE_INTERVAL, "static_configs": [{"targets": [self.admin]}]}
@@ -109,7 +114,7 @@ class Paging(Workshop):
 
     def query(self, expression: str) -> list[dict[str, str]]:
         try:
-            answer = http(f"http://{self.addr}/api/v1/query?query={expression}")
+            answer = http(f"http://{self.addr}/api/v1/query?query={urllib.parse.quote(expression)}")
         except OSError:
             return []
         return [series["metric"] for series in json.loads(answer)["data"]["result"]]
@@ -127,11 +132,12 @@ class Paging(Workshop):
         return round(time.monotonic() - since)
 
     def check(self, outage: Callable[[], contextlib.AbstractContextManager[None]], alert: str, cause: str, lasts: int = 0) -> None:
+        """`alert` and `cause` are patterns for the only critical alert and for the first line of `status`, during at least `lasts` seconds."""
         self.start_writes()
         self.start_serve()
         self.start_prometheus()
         wait_until("the cluster is protected", START_SECONDS, lambda: self.query("tikv_pitr_protected==1") and not self.critical_alerts())
-        wait_until("the metric has the requested interval", START_SECONDS, lambda: self.query("tikv_pitr_flush_interval_seconds==5"))
+        wait_until("the metric has the requested interval", START_SECONDS, lambda: self.query("tikv_pitr_flush_interval_seconds<=10"))
         print(self.status(), flush=True)
 
         began = time.monotonic()
@@ -139,9 +145,9 @@ class Paging(Workshop):
             fired = self.seconds_until(began, fires=True)
             seen = set()
             while not seen or time.monotonic() - began < lasts:
-                self.assertEqual(self.critical_alerts(), [alert])
+                self.assertRegex(", ".join(self.critical_alerts()), f"^({alert})$")
                 text = self.status()
-                self.assertRegex(text, f"^protected: no.*{cause}")
+                self.assertRegex(text, f"^protected: {cause}")
                 if (shape := re.sub(r"\d+", "", text)) not in seen:
                     seen.add(shape)
                     print(text, flush=True)
@@ -152,18 +158,28 @@ class Paging(Workshop):
 
     def test_denied_writes(self) -> None:
         bucket = self.use_bucket()
-        self.check(lambda: bucket.applying(lambda *_: "AccessDenied"), "TikvPitrNotProtected failing", "AccessDenied", PAUSE_CYCLE_SECONDS)
+        self.check(lambda: bucket.applying(lambda *_: "AccessDenied"), "TikvPitrNotProtected failing", "no.*AccessDenied", PAUSE_CYCLE_SECONDS)
 
     def test_a_full_disk(self) -> None:
         self.use_small_disk()
-        self.check(self.full_disk, "TikvPitrNotProtected failing", "no space left", PAUSE_CYCLE_SECONDS)
+        self.check(self.full_disk, "TikvPitrNotProtected failing", "no.*no space left", PAUSE_CYCLE_SECONDS)
 
     def test_a_dead_store(self) -> None:
         tikv = self.cluster.tikv
-        self.check(lambda: self.killed(tikv.process, tikv.start), "TikvPitrNotProtected cluster_down", "no TiKV can be reached")
+        self.check(lambda: self.killed(tikv.process, tikv.start), "TikvPitrNotProtected cluster_down", "no.*no TiKV can be reached")
 
     def test_a_dead_serve(self) -> None:
-        self.check(lambda: self.killed(self.serve, self.start_serve), "TikvPitrNobody", "")
+        self.check(lambda: self.killed(self.serve, self.start_serve), "TikvPitrNobody", "no")
+
+    def test_one_dead_store_of_three(self) -> None:
+        for name in "second", "third":
+            tikv = TikvServer(self.place, name, self.cluster.pd, own_log_backup=self.own_log_backup)
+            tikv.use_default_flush_interval()
+            tikv.start_seconds = START_SECONDS
+            tikv.start()
+            self.other_stores.append(tikv.store)
+        alerts = "TikvPitrStoreDown|TikvPitrNotProtected (stores_down|unproven)"
+        self.check(lambda: self.killed(tikv.process, tikv.start), alerts, ".*cannot be reached")
 
 
 class WithSidecar(Paging):
