@@ -86,13 +86,37 @@ impl CommandExecute for Host {
 }
 
 #[derive(Debug)]
-pub(super) struct Http(pub(super) HttpClient);
+pub(super) struct Http {
+    pub(super) client: HttpClient,
+    pub(super) sts_endpoint: Option<String>,
+}
+
+impl Http {
+    /// For the role of a profile, `reqsign` ignores `AWS_ENDPOINT_URL_STS`. The signed `Host` header stays as it is.
+    fn redirect_to_sts(&self, request: &mut Request<Bytes>) -> Result<()> {
+        let uri = request.uri();
+        let Some(endpoint) = &self.sts_endpoint else {
+            return Ok(());
+        };
+        if uri.to_string().starts_with(endpoint)
+            || !uri.host().is_some_and(|host| host.starts_with("sts."))
+        {
+            return Ok(());
+        }
+        let path = uri.path_and_query().map_or("/", |path| path.as_str());
+        let redirected = format!("{}{path}", endpoint.trim_end_matches('/')).parse();
+        *request.uri_mut() =
+            redirected.map_err(|_| Error::config_invalid("AWS_ENDPOINT_URL_STS is not a URL"))?;
+        Ok(())
+    }
+}
 
 impl HttpSend for Http {
-    async fn http_send(&self, request: Request<Bytes>) -> Result<Response<Bytes>> {
+    async fn http_send(&self, mut request: Request<Bytes>) -> Result<Response<Bytes>> {
+        self.redirect_to_sts(&mut request)?;
         let failed = |error| Error::unexpected(pitr_failure::chain(&error)).set_retryable(true);
         let response = self
-            .0
+            .client
             .execute(request.map(Into::into))
             .await
             .map_err(failed)?;

@@ -103,10 +103,10 @@ impl<P: ProvideCredential> Login<P> {
     }
 
     async fn provide(&self, client: &HttpClient) -> Result<P::Credential, IssueError> {
-        let context = self
-            .context
-            .clone()
-            .with_http_send(context::Http(client.clone()));
+        let context = self.context.clone().with_http_send(context::Http {
+            client: client.clone(),
+            sts_endpoint: self.context.env_var("AWS_ENDPOINT_URL_STS"),
+        });
         let provided =
             tokio::time::timeout(TIMEOUT, self.provider.provide_credential(&context)).await;
         let provided = provided.map_err(IssueError::of)?.map_err(|error| {
