@@ -33,7 +33,7 @@ class Response:
 
 
 def error(status: int, code: str) -> Response:
-    return Response(status, f"<Error><Code>{code}</Code></Error>".encode())
+    return Response(status, f"<Error><Code>{code}</Code></Error>".encode(), {"content-type": "application/xml"})
 
 
 def kind_of(key: str) -> str:
