@@ -42,7 +42,7 @@ pub type Outcome = (&'static Requirement, Result<(), Failure>);
 pub async fn probe(storage: &SharedStorage) -> Result<Vec<Outcome>, StorageError> {
     let exclusion = probe_exclusion(storage).await?;
     let replacement = probe_replacement(storage).await?;
-    let deletion = probe_deletion(storage).await?;
+    let deletion = probe_deletion(storage).await;
     if replacement.is_err() {
         // The other results would only distract from the cause.
         return Ok(vec![(&REPLACEABLE_OBJECTS, replacement)]);
@@ -103,26 +103,20 @@ async fn probe_replacement(storage: &SharedStorage) -> Result<Result<(), Failure
     Ok(Ok(()))
 }
 
-async fn probe_deletion(storage: &SharedStorage) -> Result<Result<(), Failure>, StorageError> {
-    let error = match storage.delete(LOCK_PROBE).await {
-        // Throttling is no missing permission.
-        Err(error)
-            if error.kind != StorageErrorKind::Transient || has_status(&error, &[400, 405]) =>
-        {
-            error
+async fn probe_deletion(storage: &SharedStorage) -> Result<(), Failure> {
+    storage.delete(LOCK_PROBE).await.map_err(|error| {
+        tracing::debug!(%error, "cannot delete {LOCK_PROBE}");
+        // Throttling or an error of the server is no missing permission.
+        if shows_overload(&error) {
+            return error.into();
         }
-        deleted => return deleted.map(Ok),
-    };
-    tracing::debug!(%error, "cannot delete {LOCK_PROBE}");
-    let action = "allow deleting objects under the prefix: `--retention`, `log truncate` and `release` fail without that, so the archive \
-                  keeps growing";
-    Ok(Err(Failure::new(
-        Code::StorageDenied,
-        "nothing can be deleted in the storage",
-    )
-    .at(storage.uri())
-    .effect("the log can be written, but nothing expires")
-    .action(action)))
+        let action = "allow deleting objects under the prefix: `--retention`, `log truncate` and `release` fail without that, so the archive \
+                      keeps growing";
+        Failure::new(Code::StorageDenied, "nothing can be deleted in the storage")
+            .at(storage.uri())
+            .effect("the log can be written, but nothing expires")
+            .action(action)
+    })
 }
 
 /// A behavior that the storage lacks, with the error that showed it.
@@ -233,8 +227,11 @@ impl<'a> ProbeObject<'a> {
 /// Permissions, a lack of space and overload have their own advice.
 fn shows_defect(error: &StorageError) -> bool {
     use StorageErrorKind::{NoSpace, PermissionDenied};
-    !matches!(error.kind, PermissionDenied | NoSpace)
-        && !has_status(error, &[429, 500, 502, 503, 504])
+    !matches!(error.kind, PermissionDenied | NoSpace) && !shows_overload(error)
+}
+
+fn shows_overload(error: &StorageError) -> bool {
+    has_status(error, &[429, 500, 502, 503, 504])
 }
 
 fn has_status(error: &StorageError, statuses: &[u16]) -> bool {
