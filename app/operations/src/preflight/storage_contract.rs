@@ -108,7 +108,11 @@ async fn probe_deletion(storage: &SharedStorage) -> Result<(), Failure> {
         tracing::debug!(%error, "cannot delete {LOCK_PROBE}");
         // Throttling or an error of the server is no missing permission.
         if shows_overload(&error) {
-            return error.into();
+            let what = format!("a deletion failed: {}", error.detail);
+            return Failure::new(DELETABLE_OBJECTS.code, what)
+                .at(storage.uri())
+                .effect("the log can be written, but nothing expires while this lasts")
+                .action("check the server, and try again");
         }
         let action = "allow deleting objects under the prefix: `--retention`, `log truncate` and `release` fail without that, so the archive \
                       keeps growing";
