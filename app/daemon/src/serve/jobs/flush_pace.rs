@@ -59,13 +59,15 @@ pub(super) async fn follow(
     };
 
     let mut pause = FIRST_PAUSE;
+    let mut logged = None;
     loop {
         match read_facts(host, merged, routine, setting, slowest).await {
             // The interval of TiKV may have been set on purpose.
             Ok(None) => {}
             Ok(Some(facts)) => {
                 let pace = FlushPace::choose(&facts);
-                if host.flush_pace.lock().replace(pace) != Some(pace) {
+                *host.flush_pace.lock() = Some(pace);
+                if logged.replace(pace) != Some(pace) {
                     tracing::info!(task = host.task.name, "the stores flush {pace}");
                 }
             }

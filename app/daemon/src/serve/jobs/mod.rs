@@ -91,6 +91,8 @@ impl JobRunner {
     pub async fn run_for_archive(self, task: Task, others: Vec<Settings>) {
         let mut previous = record::previous(&self.cluster, &task, None).await;
         previous.jobs.retain(|job| !missing_work::has_reported(job));
+        // Without it, the stores would not be asked to flush until it has been chosen again.
+        let previous_pace = previous.settings.flush_pace;
         let (merged, mut settings) = match Settings::of(&self.config, &task, host_name()) {
             Some(own) => own.merge(&others),
             None => (Settings::default(), Settings::inherit(previous.settings)),
@@ -102,6 +104,7 @@ impl JobRunner {
 
         let mut host = TaskHost::new(self, task, None, previous.jobs);
         host.snapshot_rate_limit = settings.snapshot_rate_limit;
+        *host.flush_pace.lock() = previous_pace;
         let TaskHost { runner, task, .. } = &host;
         let config = &runner
             .config
