@@ -177,11 +177,28 @@ pub fn snapshot_problem(
     coordinators: &[Member],
     task: &str,
 ) -> Option<String> {
+    reports_of(stores, coordinators, task).find_map(|one| one.snapshot_problem.clone())
+}
+
+/// How a task differs from the configuration of some process.
+pub fn settings_problem(
+    stores: &[StoreStatus],
+    coordinators: &[Member],
+    task: &str,
+) -> Option<String> {
+    reports_of(stores, coordinators, task).find_map(|one| one.settings_problem.clone())
+}
+
+fn reports_of<'a>(
+    stores: &'a [StoreStatus],
+    coordinators: &'a [Member],
+    task: &'a str,
+) -> impl Iterator<Item = &'a MemberTask> {
     let sidecars = stores.iter().filter_map(|store| store.sidecar.as_ref());
-    let mut tasks = sidecars
+    sidecars
         .chain(coordinators)
-        .flat_map(|member| &member.tasks);
-    tasks.find_map(|one| one.snapshot_problem.clone().filter(|_| one.name == task))
+        .flat_map(|member| &member.tasks)
+        .filter(move |one| one.name == task)
 }
 
 /// Describes sidecars whose disk for temporary files is full.

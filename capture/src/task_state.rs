@@ -167,6 +167,9 @@ pub struct MemberTask {
     /// Why a snapshot that is due cannot be taken, if this process coordinates the task.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub snapshot_problem: Option<String>,
+    /// How the task differs from the configuration of this process.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub settings_problem: Option<String>,
 }
 
 /// A task on a store whose TiKV writes the log itself (`source = "builtin"`).

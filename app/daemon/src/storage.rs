@@ -74,6 +74,16 @@ pub fn opener(config: &Config) -> OpenStorage {
     caching_opener(config, ConnectionPool::default())
 }
 
+/// Opens the storage of a task to find out whether the TiKVs can use it. Unlike [`opener`], it does not replace refused credentials.
+pub(crate) fn opener_of_stores(config: &Config) -> OpenStorage {
+    let config = config.storage.clone();
+    Arc::new(move |info| {
+        let mut clouds = environment_of(&config);
+        clouds.profile_region = None;
+        pitr_foundation::storage::open_task(info, &clouds)
+    })
+}
+
 /// [`opener`] with given connections.
 pub(crate) fn caching_opener(config: &Config, connections: ConnectionPool) -> OpenStorage {
     let config = config.clone();

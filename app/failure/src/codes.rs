@@ -237,7 +237,7 @@ codes! {
         title: "Access to the storage is denied",
         cause: "The credentials are missing, wrong or expired, or lack a permission.",
         effect: "Nothing was written to the storage.",
-        action: "Grant the process permission to read, write and list objects under the prefix. Replace temporary credentials that have expired; for a running log, run `log start` again with the new credentials."
+        action: "Grant the process permission to read, write and list objects under the prefix. Replace credentials that have expired or were revoked; `serve` gives its new ones to a running log (docs/guides/operate.md)."
     }
     ObjectNotFound = 1203 => NotFound {
         title: "The storage or an object does not exist",
@@ -283,9 +283,15 @@ codes! {
     }
     StorageUnsuitable = 1210 => Conflict {
         title: "The storage lacks a behavior that a log needs",
-        cause: "A probe found that reads or listings lag behind writes, or that ranges or multipart uploads do not work. A caching proxy can cause this.",
+        cause: "A probe found that reads or listings lag behind writes, or that ranges or multipart uploads do not work. A proxy that caches, or that limits the size of requests, can cause this.",
         effect: "No new log can be started there. A running log continues, but its flushes, retention or restores may fail.",
-        action: "Connect to the storage without a caching proxy, upgrade the server, or use another storage."
+        action: "Connect to the storage without such a proxy, upgrade the server, or use another storage."
+    }
+    StoreLacksCredentials = 1211 => Auth {
+        title: "A TiKV has no credentials for the storage",
+        cause: "The task stores no credentials, and the TiKV finds none in its environment, its files or the identity of its machine.",
+        effect: "Nothing is lost yet. The store writes neither snapshots nor its own log.",
+        action: "Restart `serve` with `--send-credentials-to-tikv`, or give each TiKV credentials of its own."
     }
     TaskExists = 1301 => Conflict {
         title: "A task already exists",
@@ -835,7 +841,7 @@ codes! {
     }
     AdminAddressUnusable = 1603 => Config {
         title: "Cannot listen on the status address",
-        cause: "The address does not belong to this machine.",
+        cause: "The operating system cannot listen on the address, for example because IPv6 is disabled.",
         effect: "Nothing was started.",
         action: "Correct `status-addr` (`--status-addr`)."
     }

@@ -226,6 +226,10 @@ fn permanent_keys_that_work_are_not_replaced_by_temporary_ones() {
     let serve = serve_with(&cluster, &temporary);
     wait_for_log(&serve, "the new ones would expire");
     assert!(!task_has(&cluster, SECRETS[2]));
+    wait_until("`status` says so", || {
+        let status = cluster.run(&["status", "--verbose"]).stdout;
+        status.contains("its credentials cannot be given to the task")
+    });
 
     bucket.accept_only(SECRETS[2]);
     wait_until("the task has them", || task_has(&cluster, SECRETS[2]));

@@ -50,7 +50,7 @@ class WithOwnLog(unittest.TestCase):
         it = self.it
         it.give_keys("first-keys")
         it.start_serve()
-        it.wait("the store fails without credentials", lambda: "snapshot" in it.said() and "WARN" in it.said() and "the log has started" in it.said())
+        it.wait("status names the missing flag", lambda: f"with `{SEND}`" in it.status())
         self.switch(self.restart)
         it.wait_logged()
         first_commit = len(it.commits)

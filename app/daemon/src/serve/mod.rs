@@ -161,7 +161,7 @@ async fn run_service(
         Coordination::start(config, &cluster, &daemon, claims, jobs.clone(), &reports);
     let help = jobs.start_help();
     let _check = startup_check::start(config, security, &cluster);
-    let _credentials = task_credentials::watch(config, &cluster);
+    let _credentials = task_credentials::watch(config, &cluster, &reports);
     let _windows = RecoveryWindows::watch(&cluster, open_storage.clone(), &reports);
     let _cluster_watch = cluster_watch::start(config, &cluster, &reports);
     let _temp_disk = env

@@ -5,18 +5,21 @@
 
 use std::time::Duration;
 
+use pitr_authority::process::host_name;
 use pitr_cluster::backoff::Backoff;
 use pitr_cluster::tasks::{Task, TaskEvent};
-use pitr_failure::Failure;
+use pitr_failure::{Code, Failure, advice};
 use pitr_format::Ts;
 use pitr_foundation::cluster::Cluster;
+use pitr_operations::log::already_running;
 use pitr_operations::log::new_credentials::Renewal;
 use pitr_operations::log::start::Request;
+use pitr_operations::status::reason::Reason;
 use pitr_proto::backup::StorageBackend;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::protection::configured_log;
-use super::reporting::BackgroundTask;
+use super::reporting::{BackgroundTask, Reports};
 use crate::config::{Config, StorageUrl};
 
 /// How often the files with the credentials are read.
@@ -27,11 +30,16 @@ const MAX_RETRY_DELAY: Duration = Duration::from_secs(15);
 const STANDSTILL: Duration = Duration::from_secs(15);
 
 /// Runs until the result is dropped. `None` without `storage.url`.
-pub(super) fn watch(config: &Config, cluster: &Cluster) -> Option<BackgroundTask> {
+pub(super) fn watch(
+    config: &Config,
+    cluster: &Cluster,
+    reports: &Reports,
+) -> Option<BackgroundTask> {
     let watcher = Watcher {
         url: config.storage.url.clone()?,
         config: config.clone(),
         cluster: cluster.clone(),
+        reports: reports.clone(),
         delivered: None,
         last_check: None,
     };
@@ -42,6 +50,7 @@ struct Watcher {
     config: Config,
     url: StorageUrl,
     cluster: Cluster,
+    reports: Reports,
     /// The storage of the task when it last had the credentials of this process.
     delivered: Option<StorageBackend>,
     /// When the checkpoint was read last, and its value.
@@ -65,29 +74,42 @@ impl Watcher {
             }
             let Some(task) = &task else { continue };
 
-            let Err(failure) = self.update(task).await else {
+            let request = self.request();
+            let Err(failure) = self.update(task, &request).await else {
                 backoff.reset();
                 reported.clear();
+                self.show(task, already_running::require_options(task, &request).err());
                 continue;
             };
             let delay = backoff.next_delay();
             // The first attempts may precede the election of this process.
-            if delay > READ_INTERVAL && reported != failure.what {
-                tracing::warn!(
-                    task = task.name,
-                    reason = failure.one_line(),
-                    "the task keeps its credentials; the configured ones are tried again"
-                );
-                reported = failure.what;
+            if delay > READ_INTERVAL {
+                if reported != failure.what {
+                    tracing::warn!(
+                        task = task.name,
+                        reason = failure.one_line(),
+                        "the task keeps its credentials; the configured ones are tried again"
+                    );
+                    reported.clone_from(&failure.what);
+                }
+                self.show(task, Some(keeps_old_credentials(failure)));
             }
             sleep(delay).await;
         }
     }
 
+    fn show(&self, task: &Task, difference: Option<Failure>) {
+        let problem = difference.map(|mut failure| {
+            failure.what = format!("`serve` on {}: {}", host_name(), failure.what);
+            failure.one_line()
+        });
+        let board = &self.reports.board;
+        board.task(&task.name, |status| status.settings_problem = problem);
+    }
+
     /// `known` may be outdated. PD is asked only if it lacks the credentials of this process.
-    async fn update(&mut self, known: &Task) -> Result<(), Failure> {
-        let request = self.request();
-        if Renewal::of_configuration(known, 0, &request)?.is_none() {
+    async fn update(&mut self, known: &Task, request: &Request) -> Result<(), Failure> {
+        if Renewal::of_configuration(known, 0, request)?.is_none() {
             self.delivered.clone_from(&known.info.storage);
             return Ok(());
         }
@@ -95,7 +117,7 @@ impl Watcher {
         let Some((task, registered)) = found.filter(|(task, _)| self.config.protects(task)) else {
             return Ok(());
         };
-        let Some(renewal) = Renewal::of_configuration(&task, registered, &request)? else {
+        let Some(renewal) = Renewal::of_configuration(&task, registered, request)? else {
             return Ok(());
         };
 
@@ -106,7 +128,7 @@ impl Watcher {
                 return Ok(());
             }
         }
-        Box::pin(renewal.apply(&self.cluster, &request)).await?;
+        Box::pin(renewal.apply(&self.cluster, request)).await?;
         tracing::info!(
             task = task.name,
             "the task continues with the new credentials"
@@ -133,4 +155,15 @@ impl Watcher {
         let last = self.last_check.replace((Instant::now(), checkpoint));
         Ok(last.is_some_and(|(_, before)| before == checkpoint))
     }
+}
+
+fn keeps_old_credentials(failure: Failure) -> Failure {
+    let reason = Reason::of(&format!("{}: {}", failure.code, failure.what));
+    let action = match reason.fault {
+        Some(_) => "correct the credentials of that `serve`, or their permissions".into(),
+        None => failure.action,
+    };
+    let what = format!("its credentials cannot be given to the task: {reason}");
+    Failure::new(Code::BadConfig, what)
+        .action(advice!["do not revoke the old credentials yet; ", action])
 }

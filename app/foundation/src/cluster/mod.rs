@@ -11,6 +11,7 @@ pub mod rate;
 pub mod raw_keys;
 pub mod reachability;
 pub mod scan;
+pub mod store_credentials;
 pub mod store_metrics;
 pub mod store_readings;
 mod streamed_list;

@@ -14,6 +14,7 @@ use pitr_format::Ts;
 use tokio::time::Instant;
 
 use super::pages::{GZIP, IDENTITY, PageClient};
+use super::store_credentials;
 
 /// Stores that one loop reads at the same time.
 pub const CONCURRENCY: usize = 16;
@@ -144,7 +145,10 @@ fn without_details(page: &[u8]) -> Bytes {
 /// The lines of a page that concern TiKV's log backup.
 pub fn of_log_backup(page: &[u8]) -> Bytes {
     let lines = page.split_inclusive(|byte| *byte == b'\n');
-    let wanted = lines.filter(|line| line.starts_with(b"tikv_log_backup"));
+    let wanted = lines.filter(|line| {
+        line.starts_with(b"tikv_log_backup")
+            || line.starts_with(store_credentials::METRIC.as_bytes())
+    });
     wanted.collect::<Vec<_>>().concat().into()
 }
 

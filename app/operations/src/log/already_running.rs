@@ -4,12 +4,13 @@
 //! Flags that only matter while a log begins are not compared, such as `--allow-raw-keys`.
 
 use pitr_cluster::tasks::Task;
-use pitr_failure::{Code, Failure, NextCommand, advice};
+use pitr_failure::{Code, Failure, NextCommand, advice, command};
 use pitr_format::Ts;
 use pitr_format::place::is_same_place;
 use pitr_foundation::cluster::Cluster;
 use pitr_foundation::{ranges, storage, time};
 use pitr_proto::backup::StorageBackend;
+use pitr_proto::backup::storage_backend::Backend;
 use pitr_storage::Location;
 use pitr_storage::cloud::with_write_checksums;
 use pitr_timeline::archive;
@@ -114,6 +115,35 @@ pub async fn find_with_same_keys(
 pub(super) fn has_backend(task: &Task, backend: &StorageBackend) -> bool {
     task.info.storage.clone().map(with_write_checksums)
         == Some(with_write_checksums(backend.clone()))
+}
+
+/// Fails if the request asks for a role, a server-side encryption or a storage class that the task lacks.
+pub fn require_options(task: &Task, request: &Request) -> Result<(), Failure> {
+    let options = |storage: Option<&StorageBackend>| match storage.and_then(|it| it.backend.clone())
+    {
+        Some(Backend::S3(s3)) => vec![
+            ("role-arn", s3.role_arn),
+            ("sse", s3.sse),
+            ("sse-kms-key-id", s3.sse_kms_key_id),
+            ("storage-class", s3.storage_class),
+        ],
+        Some(Backend::Gcs(gcs)) => vec![("storage-class", gcs.storage_class)],
+        Some(Backend::AzureBlobStorage(azure)) => vec![("access-tier", azure.storage_class)],
+        _ => Vec::new(),
+    };
+    let asked = options(Some(&request.storage_url.location()?.to_backend()?));
+    let registered = options(task.info.storage.as_ref());
+    let is_lacking =
+        |option: &&(&str, String)| !option.1.is_empty() && !registered.contains(option);
+    let Some((name, value)) = asked.iter().find(is_lacking) else {
+        return Ok(());
+    };
+    let what = format!("the task lacks the option `{name}={value}`");
+    Err(Failure::new(Code::TaskExists, what).action(advice![
+        "run ",
+        command!["log stop", Cluster],
+        " and restart `serve`, which continues the archive"
+    ]))
 }
 
 /// What differs in where the log goes and in what it covers.

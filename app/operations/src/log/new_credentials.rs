@@ -16,7 +16,7 @@ use pitr_foundation::source::Source;
 use pitr_foundation::storage::url_of_task;
 use pitr_foundation::tikv_version;
 use pitr_proto::backup::StorageBackend;
-use pitr_storage::cloud::{CloudAccess, has_credentials, without_credentials};
+use pitr_storage::cloud::{CloudAccess, has_credentials, without_credentials, without_login};
 use pitr_storage::{Location, SharedStorage};
 use pitr_timeline::upgrade;
 use tokio::time::{Instant, sleep};
@@ -50,7 +50,7 @@ impl Renewal {
         request: &Request,
     ) -> Result<Option<Self>, Failure> {
         let current = storage_of(task);
-        let mut given = request.storage_url.location()?.to_backend()?;
+        let mut given = without_login(request.storage_url.location()?.to_backend()?);
         if request.sends_credentials {
             start::send_credentials(&request.clouds, &mut given)?;
         }

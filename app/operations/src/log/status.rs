@@ -4,6 +4,7 @@
 use std::fmt;
 use std::time::Duration;
 
+use futures::TryFutureExt;
 use futures::stream::{StreamExt, TryStreamExt, iter};
 use pitr_archive::open::{Archive, ArchiveInfo};
 use pitr_authority::archive_identity;
@@ -127,6 +128,9 @@ pub struct TaskReport {
     /// Why the coordinator cannot take a snapshot that is due; absent if it can.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub snapshot_problem: Option<String>,
+    /// How the task differs from the configuration of a `serve` process.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub settings_problem: Option<String>,
     /// How the task can crash a store or expose data; absent if nothing is known.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub hazards: Vec<Hazard>,
@@ -301,6 +305,7 @@ pub async fn tasks(
         let job_reports = JobReports::read(cluster, &task, stores, &coordinators).await?;
         let start_ts = Ts::new(task.info.start_ts);
         let snapshot_problem = members::snapshot_problem(stores, &coordinators, &task.name);
+        let settings_problem = members::settings_problem(stores, &coordinators, &task.name);
         let mut stores = members::task_on_stores(stores, &task.name);
         let mut coordinated = coordinators
             .iter()
@@ -315,13 +320,17 @@ pub async fn tasks(
                 on.state = own_logs.state(&task.name, start_ts, on);
             }
         }
-        described.push(describe(
+        let report = describe(
             cluster,
             task,
             (stores, snapshot_problem, job_reports),
             (now, safe_point),
             clouds,
-        ));
+        );
+        described.push(report.map_ok(|report| TaskReport {
+            settings_problem,
+            ..report
+        }));
     }
     // Each waits for its storage and for stores, which may be down: all at once they do not add up.
     let found: Vec<_> = iter(described).buffered(AT_A_TIME).try_collect().await?;
@@ -540,6 +549,7 @@ async fn describe(
         lost_history,
         extra_pause_information: pause,
         snapshot_problem,
+        settings_problem: None,
         hazards,
         job_reports,
     })

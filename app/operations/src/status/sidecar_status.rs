@@ -95,6 +95,9 @@ pub struct TaskStatus {
     /// Why a snapshot that is due cannot be taken, if this process coordinates the task.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub snapshot_problem: Option<String>,
+    /// How the task differs from the configuration of this process.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub settings_problem: Option<String>,
     /// Its coordinator and its background jobs, as last read from PD.
     #[serde(flatten)]
     pub job_reports: JobReports,
@@ -276,6 +279,7 @@ impl SidecarStatus {
                 .map_or(Vec::new(), |tracking| tracking.stores.clone()),
             tikv_logs: task.tikv_logs.clone(),
             snapshot_problem: task.snapshot_problem.clone(),
+            settings_problem: task.settings_problem.clone(),
         });
         tasks.collect()
     }

@@ -39,6 +39,7 @@ fn store(store_id: u64, task: Option<&str>) -> StoreStatus {
         stores: Vec::new(),
         tikv_logs: Vec::new(),
         snapshot_problem: None,
+        settings_problem: None,
     });
     let sidecar = Member {
         tasks: tasks.into_iter().collect(),

@@ -14,9 +14,11 @@ use pitr_coordinator::own_log::{FlushCounts, OwnLog, read_metrics};
 use pitr_coordinator::task_loads::TaskLoad;
 use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
+use pitr_foundation::cluster::store_credentials::{self, MAX_FAILED_SEARCHES};
 use pitr_foundation::cluster::{Cluster, store_metrics};
 use pitr_operations::preflight::{own_log_backup, storage_contract};
 use pitr_proto::metapb::Store;
+use pitr_storage::cloud::has_credentials;
 use tokio::time::{Instant, timeout};
 
 use super::store_flushes::{FlushTrouble, StoreFlushes};
@@ -73,6 +75,8 @@ struct WatchedStore {
     absent_since: Option<Instant>,
     /// How often it has loaded a task.
     loads: u64,
+    /// Its failed searches for credentials up to its last flush.
+    failed_searches: u64,
 }
 
 impl FlushMonitor {
@@ -158,6 +162,7 @@ impl FlushMonitor {
         let load = TaskLoad::read(metrics, &self.task.name);
         let is_unloaded = load.as_ref().is_some_and(|load| !load.is_loaded);
         let loads = load.map_or(0, |load| load.loads);
+        let failed_searches = store_credentials::failed_searches(metrics);
         if !self.stores.contains_key(&store.id) {
             let watched = WatchedStore {
                 flushes: StoreFlushes::new(counts.clone()),
@@ -165,6 +170,7 @@ impl FlushMonitor {
                 interval_read_at: Instant::now(),
                 absent_since: None,
                 loads,
+                failed_searches,
             };
             self.stores.insert(store.id, watched);
         }
@@ -172,6 +178,13 @@ impl FlushMonitor {
         let succeeded = watched.flushes.observe(counts);
         if std::mem::replace(&mut watched.loads, loads) != loads {
             watched.flushes.restart();
+        }
+        if succeeded > 0 || failed_searches < watched.failed_searches {
+            watched.failed_searches = failed_searches;
+        }
+        let lacks_credentials = failed_searches > watched.failed_searches + MAX_FAILED_SEARCHES;
+        if lacks_credentials && !self.task.info.storage.as_ref().is_some_and(has_credentials) {
+            return Some(store_credentials::missing(&store.address));
         }
         report.succeeded += succeeded;
         // Only just after a flush: at any other time, an interval that was shortened would make the next one look late.

@@ -36,6 +36,7 @@ use super::startup::{connect_to_pd, introduce_coordinator, startup_check};
 use super::{last_flush, task_credentials};
 use crate::config::Config;
 use crate::serve::stop::stopped;
+use crate::storage;
 use announcement::Announcement;
 use task_watcher::TaskWatcher;
 
@@ -78,7 +79,7 @@ pub(super) async fn serve(
     tracing::info!(cluster = cluster_id, "coordinating {logs}");
     let periods = Periods::of(config.claim_renewal.get());
     let _check = startup_check::start(config, security, &cluster);
-    let _credentials = task_credentials::watch(config, &cluster);
+    let _credentials = task_credentials::watch(config, &cluster, &reports);
     let _windows = RecoveryWindows::watch(&cluster, open_storage.clone(), &reports);
     let _cluster_watch = cluster_watch::start(config, &cluster, &reports);
     let claims = ArchiveClaims::new(
@@ -107,6 +108,7 @@ pub(super) async fn serve(
         cluster,
         reports,
         open_storage,
+        open_as_store: storage::opener_of_stores(config),
     };
     let (ended, (), ()) = tokio::join!(watcher.follow(&mut ending), announced, flushed);
     tokio::join!(coordination.leave(), help.leave());

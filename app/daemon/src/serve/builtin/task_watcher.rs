@@ -32,6 +32,8 @@ pub(super) struct TaskWatcher {
     pub cluster: Cluster,
     pub reports: Reports,
     pub open_storage: OpenStorage,
+    /// With the credentials that the stores have.
+    pub open_as_store: OpenStorage,
 }
 
 impl TaskWatcher {
@@ -102,7 +104,7 @@ impl TaskWatcher {
         );
         let mut monitor = FlushMonitor::new(
             self.cluster.clone(),
-            self.open_storage.clone(),
+            self.open_as_store.clone(),
             task.clone(),
         );
         let mut is_pd_away = false;

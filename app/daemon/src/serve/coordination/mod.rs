@@ -91,6 +91,11 @@ impl Coordination {
             recovery: Arc::new(LogRecovery {
                 cluster: cluster.clone(),
                 open_storage: storage::opener(config),
+                open_as_writer: if builtin {
+                    storage::opener_of_stores(config)
+                } else {
+                    storage::opener(config)
+                },
                 pending: pending.clone(),
             }),
             locks: resolves_locks.then(|| {

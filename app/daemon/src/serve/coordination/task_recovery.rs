@@ -16,6 +16,8 @@ use super::pending_checkpoints::PendingCheckpoints;
 pub(super) struct LogRecovery {
     pub cluster: Cluster,
     pub open_storage: OpenStorage,
+    /// With the credentials of whoever writes the log.
+    pub open_as_writer: OpenStorage,
     pub pending: PendingCheckpoints,
 }
 
@@ -52,7 +54,7 @@ impl TaskRecovery for LogRecovery {
 
     fn is_archive_writable<'a>(&'a self, task: &'a Task) -> BoxFuture<'a, bool> {
         Box::pin(async move {
-            match (self.open_storage)(&task.info) {
+            match (self.open_as_writer)(&task.info) {
                 Ok(archive) => log::can_write(&archive).await,
                 Err(_) => false,
             }

@@ -65,6 +65,7 @@ pub fn report(lag_seconds: f64, code: Option<&str>) -> Vec<TaskReport> {
         extra_pause_information: None,
         lost_history: false,
         snapshot_problem: None,
+        settings_problem: None,
         hazards: Vec::new(),
         job_reports: JobReports::default(),
     };

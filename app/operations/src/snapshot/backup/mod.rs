@@ -34,13 +34,13 @@ use pitr_format::object_name::snapshot_file;
 use pitr_format::snapshot_meta::SnapshotMeta;
 use pitr_format::{EncodedKey, EncodedRange, Ts, lock, object_name};
 use pitr_foundation::cluster::rate::{self, Limited};
-use pitr_foundation::cluster::{Cluster, gc_holds, scan};
+use pitr_foundation::cluster::{Cluster, gc_holds, scan, store_credentials};
 use pitr_foundation::ranges::{self, RawRange};
 use pitr_foundation::storage::if_exists;
 use pitr_foundation::{tikv_version, time};
 use pitr_proto::backup::storage_backend::Backend;
 use pitr_proto::backup::{BackupRequest, CompressionType, File, StorageBackend};
-use pitr_storage::cloud::{CloudAccess, with_write_checksums, without_login};
+use pitr_storage::cloud::{CloudAccess, has_credentials, with_write_checksums, without_login};
 use pitr_storage::{Location, ObjectInfo, SharedStorage, StorageErrorKind};
 use pitr_timeline::snapshot_head::{Head, wanted};
 use pitr_timeline::{catalog, lineage, snapshot_folders};
@@ -178,7 +178,11 @@ pub(super) async fn take_after(
         key: key.as_ref(),
         progress,
     };
+    let regions_done = || progress.done.load(Relaxed);
+    let needs_own_credentials = matches!(request.storage.backend, Some(Backend::S3(_)))
+        && !has_credentials(&request.storage);
     let files = tokio::select! {
+        failure = store_credentials::wait_until_missing(cluster, regions_done), if needs_own_credentials => return Err(failure),
         answered = taking.run() => answered?.into_files(),
         failure = keep_holding(cluster, &head, &hold) => return Err(failure),
         never = rate::follow(cluster, Limited::Snapshots, &request.rate_limit) => match never {},

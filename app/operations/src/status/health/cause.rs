@@ -143,6 +143,8 @@ pub enum Cause<'a> {
     EarlierLoss,
     /// Processes with `-s` for the archive have different settings.
     Conflict(&'a str),
+    /// The task lacks the credentials or an option of a `serve`, as [`one_line`](pitr_failure::Failure::one_line) formats that.
+    SettingsNotApplied(&'a str),
     /// Pins retain data outside the retention period.
     Pinned(&'a PinnedData),
     /// This process cannot read the archive, and so records no change that bypasses the log.
@@ -210,7 +212,7 @@ impl Cause<'_> {
             Cause::IndexRepair => ("index_repair", Warning),
             Cause::OnlyBr => ("only_br", Warning),
             Cause::BrBackups(_) => ("br_backups", Warning),
-            Cause::Conflict(_) => ("settings", Warning),
+            Cause::Conflict(_) | Cause::SettingsNotApplied(_) => ("settings", Warning),
             Cause::Pinned(_) => ("pinned", Warning),
             Cause::Unsafe(_) | Cause::OlderServe(_) => ("unsafe", Fault),
             Cause::VolumeContents(_) => ("volume_contents", Fault),
@@ -335,7 +337,7 @@ impl Cause<'_> {
             Cause::IndexRepair => "indexes",
             Cause::OnlyBr | Cause::BrBackups(_) => "br",
             Cause::DamagedStates { .. } | Cause::UnreadableStates(_) => "long-term states",
-            Cause::Conflict(_) => "settings",
+            Cause::Conflict(_) | Cause::SettingsNotApplied(_) => "settings",
             Cause::Pinned(_) => "pins",
             Cause::Difference(_) => "audit",
             Cause::JobOverdue(_) | Cause::JobRefused(_) => "jobs",
@@ -375,11 +377,16 @@ impl Cause<'_> {
             .storage_fault()
             .map_or("fix the cause", StorageFault::remedy);
         let has_serve = task.own_state.is_some() || task.job_reports.coordinator.is_some();
-        let until_retry: Advice = if has_serve {
-            format!("{remedy}; the log resumes by itself").into()
-        } else {
-            format!("{remedy}; the log resumes once `serve` runs").into()
-        };
+        let has_url = settings.is_none_or(|settings| !settings.configured.is_empty());
+        let until_retry: Advice =
+            if !has_url && self.storage_fault() == Some(StorageFault::Credentials) {
+                "repeat your `log start` with the new credentials; the log then resumes by itself"
+                    .into()
+            } else if has_serve {
+                format!("{remedy}; the log resumes by itself").into()
+            } else {
+                format!("{remedy}; the log resumes once `serve` runs").into()
+            };
         let is_taking_snapshot =
             task.job_reports.jobs.iter().any(|job| {
                 job.name == SNAPSHOT_JOB && job.due_since.is_some() && job.failures == 0
@@ -421,6 +428,9 @@ impl Cause<'_> {
                 Some(StorageFault::Credentials) => format!("if the credentials were replaced, {remedy}, and use them for this command too").into(),
                 _ => "check that the storage is available, and that this process may read and list it".into(),
             },
+            Cause::FirstSnapshotFails(problem) | Cause::SnapshotFails(problem) if Code::of_line(problem) == Some(Code::StoreLacksCredentials) => {
+                Code::StoreLacksCredentials.page().action.into()
+            }
             Cause::FirstSnapshotFails(_) | Cause::SnapshotFails(_) => format!("{remedy}; `serve` retries the snapshot").into(),
             Cause::NoSnapshot(_) if is_taking_snapshot => "none is needed; `serve` is taking a snapshot".into(),
             Cause::NoSnapshot(defect) | Cause::Refused(defect) | Cause::Inexact(defect) | Cause::Unproven(defect) => {
@@ -435,6 +445,7 @@ impl Cause<'_> {
             Cause::UnreadableStates(_) => format!("run `tikv-pitr verify data -s {url}` for the full error and its remedy").into(),
             Cause::EarlierLoss | Cause::CheckpointLost => format!("list what is missing: `tikv-pitr gaps -s {url}`").into(),
             Cause::Conflict(_) => "restart all `serve` processes that have `-s` for this archive with the same settings".into(),
+            Cause::SettingsNotApplied(line) => Reason::of_line(line).1.unwrap_or_default(),
             Cause::Pinned(pinned) => format!(
                 "if the pin is no longer needed, run `tikv-pitr release {} -s {url}`. The pin of a standby advances \
                  when that follows again",
@@ -582,6 +593,10 @@ impl fmt::Display for Cause<'_> {
                 write!(f, "the job {} does not run: {reason}", job.title())
             }
             Cause::Conflict(what) => f.write_str(what),
+            Cause::SettingsNotApplied(line) => {
+                let text = Reason::of_line(line).0.to_string();
+                f.write_str(text.split_once(": ").map_or(&text, |(_code, what)| what))
+            }
             Cause::Pinned(pinned) => pinned.fmt(f),
             Cause::OlderServe(process) => write!(f, "{process} has an older version, which cannot read the archive"),
             Cause::Unsafe(hazard) => f.write_str(&hazard.what),

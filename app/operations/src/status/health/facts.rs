@@ -55,6 +55,7 @@ pub struct TaskFacts<'a> {
     pub(super) older_serve: Option<&'a str>,
     pub(super) needs_first_snapshot: bool,
     pub(super) snapshot_problem: Option<&'a str>,
+    pub(super) settings_problem: Option<&'a str>,
     pub(super) pinned: Option<&'a PinnedData>,
     pub(super) long_term: &'a LongTermStatus,
     pub(super) job_reports: &'a JobReports,
@@ -98,6 +99,7 @@ impl<'a> TaskFacts<'a> {
             needs_first_snapshot: lacks_snapshot(&task.archive)
                 || (task.needs_full_copy == Some(true) && task.archive.snapshots.is_empty()),
             snapshot_problem: task.snapshot_problem.as_deref(),
+            settings_problem: task.settings_problem.as_deref(),
             pinned: task.pinned.as_ref(),
             long_term: &task.long_term,
             job_reports: &task.job_reports,
@@ -150,6 +152,7 @@ impl<'a> TaskFacts<'a> {
             older_serve: None,
             needs_first_snapshot: lacks_snapshot(&task.archive),
             snapshot_problem,
+            settings_problem: task.settings_problem.as_deref(),
             pinned: task.pinned.as_ref(),
             long_term: &task.long_term,
             job_reports: &task.job_reports,

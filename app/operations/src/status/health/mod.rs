@@ -39,6 +39,7 @@ pub fn assess<'a>(task: &'a TaskFacts<'a>, lag_limit: Duration) -> Vec<Cause<'a>
         assess_writers(task, &mut causes);
         assess_progress(task, lag_limit, &mut causes);
     }
+    causes.extend(task.settings_problem.map(Cause::SettingsNotApplied));
     assess_archive(task, &mut causes);
     causes.extend(task.hazards.iter().map(Cause::Unsafe));
     causes.extend(task.volume_fault.map(Cause::VolumeContents));

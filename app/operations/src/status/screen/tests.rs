@@ -143,6 +143,11 @@ cases! {
         let settings = task.job_reports.job_settings.as_mut().unwrap();
         settings.conflicts.push("`--retention` is 7d on host alpha and 1d on host beta; 7d applies".to_owned());
     }],
+    SettingsNotApplied => [|task| {
+        let what = "`serve` on beta: its credentials cannot be given to the task: the credentials are refused (InvalidAccessKeyId)";
+        let action = "do not revoke the old credentials yet; correct the credentials of that `serve`, or their permissions";
+        task.settings_problem = Some(Failure::new(Code::BadConfig, what).action(action).one_line());
+    }],
     Pinned => [pin],
     OlderServe => [|task| task.older_serve = Some("the `serve` on host beta".to_owned())],
     Unsafe => [|task| task.hazards.push(Hazard {
