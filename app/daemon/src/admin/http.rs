@@ -26,7 +26,8 @@ use super::history::History;
 use super::page::Overview;
 use super::{Board, Metrics, log_level, page, recent_log};
 use crate::advice::KnownArguments;
-use crate::config::effective::Setting;
+use crate::config::Config;
+use crate::config::effective::{self, Setting};
 use crate::json;
 use crate::server::Server;
 
@@ -36,6 +37,7 @@ struct Pages {
     board: Arc<Board>,
     metrics: Arc<Metrics>,
     settings: Arc<Vec<Setting>>,
+    arguments: Arc<KnownArguments>,
     security: Security,
     history: Arc<History>,
     /// Fills the history for as long as the pages are served.
@@ -97,12 +99,12 @@ impl Pages {
     }
 }
 
-/// Listens on `addr` (port 0 = any) and serves until dropped. `settings`: what `/config` shows.
+/// Listens on `addr` (port 0 = any) and serves until dropped.
 pub async fn start(
     addr: SocketAddr,
     board: Arc<Board>,
     metrics: Arc<Metrics>,
-    settings: Vec<Setting>,
+    config: &Config,
     security: Security,
 ) -> std::io::Result<Server> {
     let history = Arc::<History>::default();
@@ -120,7 +122,8 @@ pub async fn start(
         .with_state(Pages {
             board,
             metrics,
-            settings: Arc::new(settings),
+            settings: Arc::new(effective::of_config(config)),
+            arguments: Arc::new(KnownArguments::of_config(config)),
             security: security.clone(),
             history,
             _sampling: Arc::new(sampling),
@@ -161,35 +164,6 @@ async fn note_lags(board: Arc<Board>, history: Arc<History>) {
     }
 }
 
-/// Returns the flags with which a command reaches the cluster of this process.
-fn known_arguments(settings: &[Setting]) -> KnownArguments {
-    KnownArguments::of("serve", None, |flag| {
-        let key = match flag {
-            "pd" => "pd-endpoints".to_owned(),
-            "tls-domain-name" => "security.domain-name".to_owned(),
-            file => format!("security.{file}-path"),
-        };
-        let value: toml::Value = settings
-            .iter()
-            .find(|setting| setting.key == key)?
-            .value
-            .as_ref()?
-            .parse()
-            .ok()?;
-        let items = value
-            .as_array()
-            .map_or(std::slice::from_ref(&value), Vec::as_slice);
-        Some(
-            items
-                .iter()
-                .filter_map(toml::Value::as_str)
-                .collect::<Vec<_>>()
-                .join(","),
-        )
-        .filter(|value| !value.is_empty())
-    })
-}
-
 async fn human_page(State(pages): State<Pages>, uri: Uri) -> Html<String> {
     let picked = url::form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes())
         .find(|(name, _)| name == "at");
@@ -203,7 +177,7 @@ async fn human_page(State(pages): State<Pages>, uri: Uri) -> Html<String> {
         now_ms: time::local_now().physical_ms(),
         lag_limit: pages.board.lag_limit(),
         picked: picked.as_ref().map(|(_, text)| &text[..]),
-        arguments: &known_arguments(&pages.settings),
+        arguments: &pages.arguments,
     }))
 }
 
@@ -276,7 +250,6 @@ mod tests {
     use tokio::net::TcpStream;
 
     use super::*;
-    use crate::config::{Config, effective};
     use pitr_foundation::cluster::task_state::TaskState;
 
     async fn fetch(addr: SocketAddr, path: &str) -> String {
@@ -294,12 +267,11 @@ mod tests {
         let metrics = Arc::new(Metrics::new(Security::default()).unwrap());
         let addr = SocketAddr::from(([127, 0, 0, 1], 0));
         let config = Config::parse("pd-endpoints = [\"http://u:pw@a:1\"]\nstore-id = 1\n").unwrap();
-        let settings = effective::of_config(&config);
         let server = start(
             addr,
             board.clone(),
             metrics.clone(),
-            settings,
+            &config,
             Security::default(),
         )
         .await

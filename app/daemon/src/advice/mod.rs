@@ -9,7 +9,7 @@ use pitr_failure::{Advice, Argument, NextCommand};
 use pitr_foundation::StorageUrl;
 use pitr_foundation::storage::quoted;
 
-use crate::config::SecurityConfig;
+use crate::config::{Config, SecurityConfig};
 use archive_flags::{ArchiveFlags, key_flags};
 
 /// The `-u` of these commands is a target or a standby; that of all others is the protected cluster.
@@ -111,6 +111,36 @@ impl KnownArguments {
             keys: key_flags(&value),
             sends_credentials: value("send-credentials-to-tikv").is_some_and(|set| set == "true"),
             tasks: Vec::new(),
+        }
+    }
+
+    /// The arguments that correspond to the configuration of `serve`.
+    pub fn of_config(config: &Config) -> Self {
+        let encryption = &config.encryption;
+        let masters: Vec<_> = encryption
+            .master_keys
+            .iter()
+            .map(|key| key.with_credentials())
+            .collect();
+        let data_key = encryption.data_key_file.as_ref();
+        let value = |flag: &str| match flag {
+            "pd" => Some(config.pd_endpoints.join(",")),
+            "master-key" if !masters.is_empty() => Some(masters.join(",")),
+            "log.crypter.method" => data_key.map(|_| {
+                encryption
+                    .method
+                    .as_deref()
+                    .unwrap_or("aes256-ctr")
+                    .to_owned()
+            }),
+            "log.crypter.key-file" => data_key.map(|file| file.display().to_string()),
+            _ => None,
+        };
+        KnownArguments {
+            security: config.security.clone(),
+            names_archive: true,
+            sends_credentials: config.storage.send_credentials_to_tikv,
+            ..KnownArguments::of("serve", config.storage.url.as_ref(), value)
         }
     }
 

@@ -2,6 +2,7 @@
 
 use maud::{Html, html};
 use pitr_archive::verdict::Grade;
+use pitr_failure::command;
 use pitr_format::Ts;
 use pitr_foundation::storage::quoted;
 use pitr_foundation::time::{self, Point};
@@ -73,13 +74,13 @@ pub(super) fn draw(overview: &Overview<'_>, task: &TaskStatus) -> Html {
                 @if let Some(problem) = &state.problem {
                     p.refusal { "This long-term state has a problem: " (problem) "." }
                 }
-                (draw_command(task, state.at.ts(), false))
+                (draw_command(overview, task, state.at.ts(), false))
             }
             (None, Ok(at)) if is_restorable(at) => {
                 @if let Some(doubt) = doubt_at(*at) {
                     p.refusal { "This time is unproven: " (doubt.cause) "." }
                 }
-                (draw_command(task, *at, needs_snapshot))
+                (draw_command(overview, task, *at, needs_snapshot))
             }
             (None, Ok(_)) => {
                 p.refusal { "This time cannot be restored exactly. Pick one in a green part of the timeline." }
@@ -98,12 +99,27 @@ fn exact_text(at: Ts) -> String {
     }
 }
 
-fn draw_command(task: &TaskStatus, at: Ts, needs_snapshot: bool) -> Html {
+fn draw_command(overview: &Overview<'_>, task: &TaskStatus, at: Ts, needs_snapshot: bool) -> Html {
+    let url = quoted(&task.storage);
+    let at = quoted(&exact_text(at));
+    let snapshot = if needs_snapshot {
+        " --snapshot SNAPSHOT_URL"
+    } else {
+        ""
+    };
+    let restore = command![
+        "restore point",
+        "-u NEW_PD:2379",
+        "-s {url}",
+        "--at {at}{snapshot}"
+    ];
+    let line = overview.arguments.render(&restore.into());
+    let has_key = line.contains("--master-key") || line.contains("--log.crypter");
     html! {
-        pre {
-            "tikv-pitr restore point -u NEW_PD:2379 -s " (quoted(&task.storage)) " --at " (quoted(&exact_text(at)))
-            @if needs_snapshot { " --snapshot SNAPSHOT_URL" }
+        pre { (line.trim_matches('`')) }
+        small {
+            "The cluster must be empty."
+            @if !has_key { " Add " code { "--master-key" } " if the archive is encrypted." }
         }
-        small { "The cluster must be empty. Add " code { "--master-key" } " if the archive is encrypted." }
     }
 }

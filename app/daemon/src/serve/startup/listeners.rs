@@ -10,7 +10,7 @@ use tonic::service::Routes;
 
 use super::{addresses, store_clients};
 use crate::admin::http;
-use crate::config::{Config, effective};
+use crate::config::Config;
 use crate::front::grpc::{self, FrontError};
 use crate::front::status;
 use crate::serve::reporting::Reports;
@@ -22,11 +22,10 @@ pub(in crate::serve) async fn admin(
     security: &Security,
     reports: &Reports,
 ) -> Result<Server, Failure> {
-    let settings = effective::of_config(config);
     let addr = config.status_addr;
     let board = reports.board.clone();
     let metrics = reports.metrics.clone();
-    let started = http::start(addr, board, metrics, settings, security.clone());
+    let started = http::start(addr, board, metrics, config, security.clone());
     let admin = started
         .await
         .map_err(|error| bind_failure("admin HTTP", addr, &error))?;
