@@ -1,12 +1,18 @@
 """What users get after an ordinary mistake: a wrong prefix, a repeated command, a target that is in use, a stray file."""
 
+import contextlib
 import json
+import os
 import pathlib
+import signal
+import ssl
 import subprocess
 import tempfile
 import unittest
+from unittest import mock
 
 from harness import etcd
+from harness.counting_bucket import CountingBucket
 from harness.parts import Cluster, Sidecar, Volume
 from harness.polling import commit
 from harness.txn_client import TxnClient
@@ -89,6 +95,20 @@ class LoggedCluster(Scene):
         self.run_command(*into_directory)
         self.assertIn("already completed", self.run_command(*into_directory, code=USAGE).stderr)
 
+    def test_a_restore_that_is_ended_during_its_last_checks_is_completed_by_the_same_command(self) -> None:
+        Volume(self.place, self.source, "data").format()
+        self.write({b"later": b"value"})
+        for ending in signal.SIGHUP, signal.SIGKILL:
+            target = Cluster(self.place, ending.name).start()
+            restore = "restore", "point", "-u", target.pd, "-s", self.url
+            with subprocess.Popen([TARGET / "tikv-pitr", *restore], stdout=subprocess.DEVNULL, stderr=subprocess.PIPE, text=True) as first:
+                self.assertTrue(first.stderr and any("checking the file contents" in line for line in first.stderr))
+                first.send_signal(ending)
+                first.communicate()
+            self.assertRegex(self.run_command(*restore).stdout, "verified: +yes")
+            self.assertIn("completed and verified", self.run_command("restore", "status", "-u", target.pd).stdout)
+            self.assertEqual(list(etcd.read_folder(TxnClient(target.pd), "/tikv-pitr/v1/resumable")), ["/tikv-pitr/v1/resumable/plan"])
+
     def test_a_dry_run_fails_where_the_restore_would(self) -> None:
         target, used = Cluster(self.place, "target").start(), Cluster(self.place, "used").start()
         commit(TxnClient(used.pd), {b"other": b"value"})
@@ -139,3 +159,19 @@ class WithoutLog(Scene):
             self.assertIn("space:", self.run_command("restore", "point", "--dry-run", "-u", address, *config).stdout)
         checked = subprocess.run([TARGET / "tikv-pitr", "check", "-u", target.pd, *config], capture_output=True, text=True, timeout=600)
         self.assertIn("reachable, cluster", checked.stdout)
+
+    def test_the_authority_of_the_file_reaches_the_storage_of_a_task_and_of_a_flag(self) -> None:
+        tls, context = Tls(self.place), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        context.load_cert_chain(tls.folder / "cert.pem", tls.folder / "key.pem")
+        bucket = self.enterContext(contextlib.closing(CountingBucket()))
+        bucket.socket = context.wrap_socket(bucket.socket, server_side=True)
+        url = f"s3://bucket/archive?endpoint=https://127.0.0.1:{bucket.server_port}&region=us-east-1"
+        self.enterContext(mock.patch.dict(os.environ, AWS_ACCESS_KEY_ID="dummy", AWS_SECRET_ACCESS_KEY="dummy", AWS_EC2_METADATA_DISABLED="true"))
+        sidecar = Sidecar(self.place, Cluster(self.place, "source").start(), url)
+        sidecar.config.write_text(f'{sidecar.config.read_text()}[storage]\nca-path = "{tls.folder / "ca.pem"}"\n')
+        config = "--config", sidecar.config
+
+        self.run_command("log", "start", "--task-name", "t", "-s", url, *config)
+        sidecar.start()
+        self.run_command("log", "flush", *config)
+        self.run_command("log", "metadata", "-s", url, *config)

@@ -47,7 +47,7 @@ class Export(Recorded):
 
     def test_the_result_names_the_zone_of_timestamps(self) -> None:
         for number, (flags, zone) in enumerate([((), "UTC"), (("--time-zone", "+08:00"), "+08:00")]):
-            export = "tables", "export", "handles.key_11_timestamp", "--format", "csv", "--to", self.folder / f"zone-{number}", "--accept-doubts", *flags
+            export = "tables", "export", "types.times", "--format", "csv", "--to", self.folder / f"zone-{number}", "--accept-doubts", *flags
             done = subprocess.run([TARGET / "tikv-pitr", *export, "-s", self.log], capture_output=True, text=True, timeout=600)
             self.assertIn(f"TIMESTAMP values are in the time zone {zone};", done.stdout, done)
 

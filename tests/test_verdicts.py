@@ -254,7 +254,8 @@ class RecordedTidb(WithWorkplace):
             last = json.loads(gaps.stdout)["complete_until"]["tso"]
             self.assertLess(abs(last - real), tso(60))
             self.assertRegex(refused.stderr, f"--at 0?{last}")
-            self.assertEqual(run(*restore, "--at", last).returncode, 0)
+            # The recording has built an index.
+            self.assertIn("error[PITR1529]", run(*restore, "--at", last).stderr)
 
     def test_gaps_and_a_restore_agree_on_a_lost_meta(self) -> None:
         folder = self.unpack("stock-br")

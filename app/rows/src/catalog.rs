@@ -790,3 +790,16 @@ pub struct Sequence {
     #[serde(rename = "sequence_comment")]
     pub comment: String,
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_condition_of_a_partial_index_is_read_under_both_names() {
+        for name in ["condition_expr_string", "partial_condition_expr_string"] {
+            let index: Index = serde_json::from_str(&format!(r#"{{"{name}": "a > 1"}}"#)).unwrap();
+            assert_eq!(index.condition, "a > 1");
+        }
+    }
+}

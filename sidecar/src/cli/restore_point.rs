@@ -499,7 +499,11 @@ async fn show_plan(args: &Args) -> Outcome {
             let earlier = restore_result::earlier(&args.pd, &source, options.versions, refusal);
             restore_result::problem_of(&earlier.await?, args.accept_doubts)
         }
-        refusal => refusal.or(plan.trust(Purpose::Keys).require().err()),
+        Some(refusal) => Some(refusal),
+        None => plan.trust(Purpose::Keys).require().err().map(|doubt| Failure {
+            what: format!("the restore would not be verified: {}", doubt.what),
+            ..doubt
+        }),
     };
     problem.map_or(Ok(Exit::Ok), |problem| {
         Err(problem.effect("nothing was written"))

@@ -122,7 +122,9 @@ class Recoveries(WithSharedDeployment):
         self.addCleanup(end, worker.process, signal.SIGTERM)
 
         self.assert_exit(0, "restore", "point", "-u", target.pd, "-s", it.url, "--at", at, "--dry-run", says=f"workers:  {worker.address}")
-        return target, worker, self.assert_restores(target.cluster, at)
+        output = self.assert_restores(target.cluster, at)
+        self.assertIn("already completed and verified", self.assert_restores(target.cluster, at))
+        return target, worker, output
 
     def assert_protects(self, target: Deployment, advice: list[str]) -> None:
         place = target.place
