@@ -55,6 +55,9 @@ const AT_A_TIME: usize = 16;
 pub struct TaskReport {
     /// Its name.
     pub name: String,
+    /// Whether the cluster has no other task, so that commands need no name.
+    #[serde(skip)]
+    pub is_only: bool,
     /// Begin of its log.
     pub start_ts: u64,
     /// BR's "no end"; never enforced.
@@ -290,6 +293,7 @@ pub async fn tasks(
     clouds: &CloudAccess,
 ) -> Result<Vec<TaskReport>, Failure> {
     let (mut tasks, _) = cluster.tasks.list().await?;
+    let is_only = tasks.len() == 1;
     tasks.retain(|task| wanted.is_none_or(|name| name == task.name));
     let now = cluster.now().await?;
     let safe_point = cluster.pd.gc_safe_point().await?;
@@ -325,6 +329,7 @@ pub async fn tasks(
             task,
             (stores, snapshot_problem, job_reports),
             (now, safe_point),
+            is_only,
             clouds,
         );
         described.push(report.map_ok(|report| TaskReport {
@@ -463,6 +468,7 @@ async fn describe(
     task: Task,
     (stores, snapshot_problem, job_reports): (Vec<TaskOnStore>, Option<String>, JobReports),
     (now, safe_point): (Ts, Ts),
+    is_only: bool,
     clouds: &CloudAccess,
 ) -> Result<TaskReport, Failure> {
     let StateInPd {
@@ -504,6 +510,7 @@ async fn describe(
         |store: &TaskOnStore| matches!(store.state, StateOnStore::Known(TaskState::Failing { .. }));
     Ok(TaskReport {
         name: task.name.clone(),
+        is_only,
         start_ts: task.info.start_ts,
         end_ts: task.info.end_ts,
         status: match &pause {

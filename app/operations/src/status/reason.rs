@@ -27,13 +27,12 @@ pub enum StorageFault {
 
 /// The first of these that a text contains decides, because a bucket also answers wrong keys with 403. The last member tells whether
 /// the marker is worth showing.
-const MARKERS: [(&str, StorageFault, bool); 28] = {
+const MARKERS: [(&str, StorageFault, bool); 27] = {
     use StorageFault::{Credentials, Denied, Full, NoBucket, Unreachable};
     [
         ("InvalidAccessKeyId", Credentials, true),
         ("SignatureDoesNotMatch", Credentials, true),
         ("ExpiredToken", Credentials, true),
-        ("credentials have expired", Credentials, true),
         ("InvalidToken", Credentials, true),
         ("AuthenticationFailed", Credentials, true),
         ("InvalidAuthenticationInfo", Credentials, true),
@@ -151,6 +150,10 @@ impl fmt::Display for Reason {
 }
 
 fn recognize(error: &str) -> Option<(StorageFault, String)> {
+    // A key service refuses with the same words as a bucket.
+    if error.contains("cannot decrypt") || error.contains("AccessDeniedException") {
+        return None;
+    }
     let (marker, fault, is_shown) = MARKERS
         .into_iter()
         .find(|(marker, ..)| error.contains(marker))?;

@@ -163,7 +163,7 @@ fn of_only_task(task: &TaskReport, protection: &Protection) -> Vec<String> {
         lines.push(field("snapshots", &summary));
     }
     if let Some(report) = &task.long_term.long_term {
-        let summary = format!("{} states; policy: {}", report.states.len(), report.policy);
+        let summary = format!("{}; policy: {}", report.states.len(), report.policy);
         lines.push(field("long-term", &summary));
     }
     let disabled = task.job_reports.disabled_checks();

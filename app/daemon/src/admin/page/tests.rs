@@ -168,7 +168,7 @@ fn what_prevents_a_restore_is_named_with_the_next_step() {
             vec![task("t", TaskState::Paused)],
             all_served(),
             "act",
-            "<code>tikv-pitr log resume -u pd:1 --task-name t</code>",
+            "<code>tikv-pitr log resume -u pd:1</code>",
         ),
         (
             vec![gaps],

@@ -29,6 +29,7 @@ pub fn report(lag_seconds: f64, code: Option<&str>) -> Vec<TaskReport> {
     };
     let task = TaskReport {
         name: "t".to_owned(),
+        is_only: true,
         start_ts: 1,
         end_ts: 999_999_999_999_999_999,
         status: "NORMAL",

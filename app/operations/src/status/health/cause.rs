@@ -1,6 +1,7 @@
 //! The findings about a task. Each has one severity, one description and one action.
 
 use std::fmt;
+use std::iter::once;
 use std::time::Duration;
 
 use humantime::format_duration;
@@ -349,8 +350,16 @@ impl Cause<'_> {
     pub fn action(&self, task: &TaskFacts<'_>) -> Advice {
         let name = quoted(task.name);
         let url = quoted(task.storage);
-        let resume = command!["log resume", Cluster, "--task-name {name}"];
-        let stop = NextCommand::log_stop(&name);
+        let of_task = |verb: &'static str, flags: &[&str]| {
+            let selection = (!task.is_only).then(|| format!("--task-name {name}"));
+            let words = selection
+                .into_iter()
+                .chain(flags.iter().map(ToString::to_string));
+            let arguments = once(Argument::Cluster).chain(words.map(Argument::Words));
+            NextCommand::new(verb, arguments.collect())
+        };
+        let resume = of_task("log resume", &[]);
+        let stop = of_task("log stop", &["--wait 0s"]);
         let new_log = advice![
             "start a new log in an empty storage: ",
             stop.clone(),
@@ -394,10 +403,11 @@ impl Cause<'_> {
 
         match self {
             Cause::Finished => advice!["run ", stop, ", then start a log without an end"],
-            Cause::HistoryLost => advice![command!["log resume", Cluster, "--task-name {name} --accept-gaps"], ": the log continues after the gap, with a new snapshot"],
+            Cause::HistoryLost => advice![of_task("log resume", &["--accept-gaps"]), ": the log continues after the gap, with a new snapshot"],
             // A plain `log resume` would be refused.
             Cause::Paused(_) if task.lost_history => Cause::HistoryLost.action(task),
             Cause::Failed { error, .. } if error.is_fork() => new_log,
+            Cause::Failed { error, .. } if error.is_gap() && task.pause.is_none() => "none is needed while `serve` runs: the log continues after the gap, with a new snapshot".into(),
             Cause::Reloading => "none is needed".into(),
             Cause::Paused(Some(pause)) if is_brief(pause) => "none is needed while `serve` runs; if this lasts, see its log".into(),
             Cause::Paused(_) | Cause::Failed { .. } if task.pause.is_some_and(is_retried) => until_retry,
@@ -412,6 +422,8 @@ impl Cause<'_> {
             Cause::NoSidecar(_) | Cause::CapturedRemotely(_) => advice!["restart the `serve` that has stopped, or run ", serve, ": with `--store-address` next to each store, or once for the whole cluster if TiKV is to write the log"],
             Cause::Failing { is_broken: true, .. } => advice!["if it does not continue within minutes, ", new_log],
             Cause::Failing { .. } if self.storage_fault().is_some() => until_retry,
+            // The advice of this code covers all of its causes, and fills half a screen.
+            Cause::Failing { reason, .. } if reason.contains(Code::TikvDoesNotFlush.page().action.trim_end_matches('.')) => "search the log of that TiKV for `log backup`, and check that it reaches the storage. If it has not loaded the log, `serve` makes it do so".into(),
             Cause::Failing { reason, .. } => {
                 let action = Reason::of_line(reason).1.unwrap_or(until_retry);
                 match task.next_attempt {
@@ -440,7 +452,7 @@ impl Cause<'_> {
             Cause::VerificationFailed(run) if run.is_lost_meta() => "copy the missing file of `v1/backupmeta` back, or wait for the snapshot that `serve` takes; then verify the latest time".into(),
             Cause::VerificationFailed(_) | Cause::EarlierVerificationFailed(_) => format!("check the archive with `tikv-pitr verify data -s {url}`, then verify again").into(),
             Cause::DamagedSnapshot(_) => advice!["recover the object with `tikv-pitr archive repair -s {url} --from COPY`; if there is no other snapshot, take \
-                 one: ", command!["snapshot create", Cluster, "--task-name {name}"]],
+                 one: ", of_task("snapshot create", &[])],
             Cause::DamagedStates { .. } => format!("recover the objects with `tikv-pitr archive repair -s {url} --from COPY`, or from an older version of the bucket; then run `tikv-pitr verify data -s {url}`").into(),
             Cause::UnreadableStates(_) => format!("run `tikv-pitr verify data -s {url}` for the full error and its remedy").into(),
             Cause::EarlierLoss | Cause::CheckpointLost => format!("list what is missing: `tikv-pitr gaps -s {url}`").into(),
@@ -454,6 +466,7 @@ impl Cause<'_> {
             Cause::Difference(_) => "restore these keys from a time outside that interval, and find out which client wrote them past the log".into(),
             Cause::JobOverdue(job) | Cause::JobRefused(job) => match job.current_failure() {
                 Some(failure) if !failure.action.is_empty() && self.storage_fault().is_none() => Advice::parse(&failure.action),
+                Some(_) if self.storage_fault() == Some(StorageFault::Denied) => "grant the permission to read, write and delete in the archive; `serve` retries the job".into(),
                 Some(_) => format!("{remedy}; `serve` retries the job").into(),
                 None => "see the log of `serve`, and check the storage; if the job makes no progress, restart `serve`".into(),
             },

@@ -25,6 +25,7 @@ const STALL_MARGIN: Duration = Duration::from_secs(60);
 #[derive(Debug)]
 pub struct TaskFacts<'a> {
     pub(super) name: &'a str,
+    pub(super) is_only: bool,
     pub(super) storage: &'a str,
     pub(super) is_finished: bool,
     pub(super) pause: Option<&'a Pause>,
@@ -74,6 +75,7 @@ impl<'a> TaskFacts<'a> {
         TaskFacts {
             name: &task.name,
             storage: &task.storage,
+            is_only: task.is_only,
             is_finished: task.is_finished(),
             pause: task.extra_pause_information.as_ref(),
             lost_history: task.lost_history,
@@ -125,6 +127,7 @@ impl<'a> TaskFacts<'a> {
         TaskFacts {
             name: &task.name,
             storage: &task.storage,
+            is_only: process.tasks.len() == 1,
             is_finished: task.state == TaskState::Finished,
             pause: task.pause.as_ref(),
             lost_history: task.cluster.lost_history,
