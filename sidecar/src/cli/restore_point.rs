@@ -500,10 +500,14 @@ async fn show_plan(args: &Args) -> Outcome {
             restore_result::problem_of(&earlier.await?, args.accept_doubts)
         }
         Some(refusal) => Some(refusal),
-        None => plan.trust(Purpose::Keys).require().err().map(|doubt| Failure {
-            what: format!("the restore would not be verified: {}", doubt.what),
-            ..doubt
-        }),
+        None => plan
+            .trust(Purpose::Keys)
+            .require()
+            .err()
+            .map(|doubt| Failure {
+                what: format!("the restore would not be verified: {}", doubt.what),
+                ..doubt
+            }),
     };
     problem.map_or(Ok(Exit::Ok), |problem| {
         Err(problem.effect("nothing was written"))
