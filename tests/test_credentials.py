@@ -13,7 +13,9 @@ from harness.life_cycle import WithBucket
 from harness.workplace import Failure, Workplace
 
 ROLE = "arn:aws:iam::123456789012:role/backup"
-ISSUED = {"AccessKeyId": "issued", "SecretAccessKey": "secret", "SessionToken": "token", "Expiration": "2099-01-01T00:00:00Z"}
+# `reqsign` requires 16 characters, as AWS has.
+ISSUED_ID = "ASIAISSUED0000000000"
+ISSUED = {"AccessKeyId": ISSUED_ID, "SecretAccessKey": "secret", "SessionToken": "token", "Expiration": "2099-01-01T00:00:00Z"}
 
 
 def profile(key_id: str, name: str = "default") -> str:
@@ -43,7 +45,7 @@ class KeyedHandler(Handler):
         if service == "agent" and caller == "proof":
             return Response(body=json.dumps(ISSUED | {"Token": "token"}).encode())
         if service == "google" and "proof" in (form.get("refresh_token"), form.get("subject_token")):
-            return Response(body=json.dumps({"access_token": "issued", "expires_in": 3600, "token_type": "Bearer"}).encode())
+            return Response(body=json.dumps({"access_token": ISSUED_ID, "expires_in": 3600, "token_type": "Bearer"}).encode())
         return error(403, "AccessDenied")
 
 
@@ -75,7 +77,7 @@ class KeyedBucket(CountingBucket):
 class Identities(unittest.TestCase):
     def setUp(self) -> None:
         self.place = Workplace(self.enterContext(tempfile.TemporaryDirectory(prefix="tikv-pitr-identities-")))
-        self.bucket = KeyedBucket("issued")
+        self.bucket = KeyedBucket(ISSUED_ID)
         self.addCleanup(self.bucket.close)
         self.enterContext(mock.patch.dict(os.environ, self.bucket.variables(self.place), clear=True))
 
@@ -88,7 +90,7 @@ class Identities(unittest.TestCase):
 
     def assert_authorized(self, url: str = "", **variables: str) -> None:
         message = self.read(url, **variables)
-        self.assertEqual(self.bucket.last_caller, "issued", message)
+        self.assertEqual(self.bucket.last_caller, ISSUED_ID, message)
 
     def test_a_profile_may_assume_a_role(self) -> None:
         self.place.path(".aws/config").write_text(f"[profile backup]\nrole_arn = {ROLE}\nsource_profile = default\n")
