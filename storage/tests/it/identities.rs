@@ -347,7 +347,7 @@ async fn revoked_keys_of_a_task_give_way_to_those_of_the_process_but_those_of_a_
         .await
         .unwrap_err();
     assert!(
-        error.detail.starts_with("SignatureDoesNotMatch (HTTP 403)"),
+        error.detail.starts_with("SignatureDoesNotMatch") && !error.detail.contains('<'),
         "{error}"
     );
 }
