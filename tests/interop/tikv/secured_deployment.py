@@ -167,7 +167,7 @@ class SecuredDeployment:
 
     def status(self) -> str:
         command = "status", "-u", self.cluster.pd, *self.cluster.flags, "-s", self.minio.url("prod")
-        return str(self.place.tikv_pitr(*command, ends=(0, 12, 21, 22, 75)))
+        return str(self.place.tikv_pitr(*command, ends=(0, 10, 12, 21, 22, 75)))
 
     def wait(self, what: str, condition: Callable[[], object]) -> None:
         def is_met() -> object:
