@@ -39,7 +39,7 @@ fn the_process_with_the_settings_runs_the_jobs_and_is_missed_when_it_stops() {
         worker.page("/").contains(overdue)
     });
     for command in ["status", "check"] {
-        let text = cluster.run(&[command]).stdout;
+        let text = cluster.run(&[command, "--verbose"]).stdout;
         assert!(
             text.contains(overdue) && text.contains("--retention 7d"),
             "{text}"

@@ -297,7 +297,7 @@ fn the_log_of_a_full_backup_is_retained_and_offered_up_to_a_gap() {
     assert!((first..second).contains(&truncate().unwrap()));
     assert!(
         cluster
-            .run(&["status"])
+            .run(&["status", "--verbose"])
             .stdout
             .contains(&format!("--full-backup-storage {}/tuesday", backups.url()))
     );
@@ -312,7 +312,7 @@ fn the_log_of_a_full_backup_is_retained_and_offered_up_to_a_gap() {
     });
     assert!(
         cluster
-            .run(&["status"])
+            .run(&["status", "--verbose"])
             .stdout
             .contains("BR must not restore from")
     );

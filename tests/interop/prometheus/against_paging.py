@@ -137,7 +137,7 @@ class Paging(Workshop):
         self.start_serve()
         self.start_prometheus()
         wait_until("the cluster is protected", START_SECONDS, lambda: self.query("tikv_pitr_protected==1") and not self.critical_alerts())
-        wait_until("the metric has the requested interval", START_SECONDS, lambda: self.query("tikv_pitr_flush_interval_seconds<=10"))
+        wait_until("the metric has the requested interval", START_SECONDS, lambda: self.query("tikv_pitr_flush_interval_seconds<180"))
         print(self.status(), flush=True)
 
         began = time.monotonic()

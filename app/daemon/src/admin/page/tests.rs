@@ -262,7 +262,7 @@ fn a_stopped_storage_is_the_headline_and_no_restore_is_offered() {
     let page = without_storage();
     assert!(
         page.contains("headline\">Not protected since ")
-            && page.contains(": the storage is unreachable</p>"),
+            && page.contains(": the storage is unreachable (Connection refused)</p>"),
         "{page}"
     );
     assert!(

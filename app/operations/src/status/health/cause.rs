@@ -287,8 +287,10 @@ impl Cause<'_> {
                 Cause::FirstFlush
                 | Cause::NoSnapshot(_)
                 | Cause::Settling(_)
-                | Cause::Unproven(_)
-                | Cause::JobOverdue(_) => first.stops_log(),
+                | Cause::Unproven(_) => first.stops_log(),
+                Cause::JobOverdue(_) => {
+                    matches!(first, Cause::NoCoordinator | Cause::ClusterDown(_))
+                }
                 _ => self.stops_log() && first.stops_log(),
             }
     }
