@@ -13,8 +13,8 @@ use pitr_format::Ts;
 use pitr_foundation::cluster::Cluster;
 use pitr_operations::log::already_running;
 use pitr_operations::log::new_credentials::Renewal;
+use pitr_operations::log::reason::Reason;
 use pitr_operations::log::start::Request;
-use pitr_operations::status::reason::Reason;
 use pitr_proto::backup::StorageBackend;
 use tokio::time::{Instant, sleep, timeout};
 

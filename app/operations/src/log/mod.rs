@@ -15,6 +15,7 @@ pub mod new_credentials;
 pub mod notes;
 pub mod pause;
 pub mod plaintext;
+pub mod reason;
 pub mod restart;
 pub mod resume;
 pub mod start;

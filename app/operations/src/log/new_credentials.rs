@@ -125,10 +125,10 @@ impl Renewal {
     /// Changes the task, once the new credentials were seen to do what the log needs.
     pub async fn apply(&self, cluster: &Cluster, request: &Request) -> Result<(), Failure> {
         let is_own_log = is_written_by_tikv(cluster, request).await?;
+        self.require_safe(cluster, request, is_own_log).await?;
         if is_own_log {
             self.require_coordinator(cluster).await?;
         }
-        self.require_safe(cluster, request, is_own_log).await?;
         self.keep_permanent_credentials(&request.clouds).await?;
 
         let storage = request

@@ -35,11 +35,11 @@ use tokio::time::{sleep, timeout};
 
 use crate::log::job_reports::JobReports;
 use crate::log::long_term::LongTermStatus;
+use crate::log::reason::Reason;
 use crate::preflight::hazards::{self, Hazard};
 use crate::preflight::own_log_backup::OwnLogs;
 use crate::preflight::prefix_overlap::first_key;
 use crate::retention::pinned::PinnedData;
-use crate::status::reason::Reason;
 
 /// How long a store is waited for.
 const STORE_PATIENCE: Duration = Duration::from_secs(2);

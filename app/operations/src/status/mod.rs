@@ -8,7 +8,6 @@ pub mod diagnose;
 mod flush_interval;
 pub mod health;
 pub mod protection;
-pub mod reason;
 pub mod screen;
 pub mod sidecar_status;
 
@@ -30,9 +29,9 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::log::lost_history;
+use crate::log::reason::Reason;
 use crate::log::status::{self, TaskReport};
 use crate::status::protection::Protection;
-use crate::status::reason::Reason;
 use crate::status::sidecar_status::SidecarStatus;
 use crate::volumes;
 use crate::volumes::logged::{self, LoggedVolume};

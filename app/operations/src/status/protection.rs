@@ -10,7 +10,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::health::{self, Cause, LAG_LIMIT, TaskFacts};
-use super::reason::clip;
+use crate::log::reason::clip;
 use crate::log::status::TaskReport;
 
 /// The answer and its reason.

@@ -7,7 +7,7 @@ use pitr_foundation::cluster::task_state::{self, StateOnStore, TaskOnStore, Task
 
 use super::Report;
 use super::protection::Protection;
-use super::reason::{Reason, clip};
+use crate::log::reason::{Reason, clip};
 use crate::log::status::TaskReport;
 use crate::volumes::logged::LoggedVolume;
 

@@ -24,7 +24,7 @@ use pitr_foundation::cluster::task_state::TaskState;
 use pitr_foundation::time;
 use pitr_observer::TaskStatus as MetricStatus;
 use pitr_operations::log::job_reports::JobFailure;
-use pitr_operations::status::reason::Reason;
+use pitr_operations::log::reason::Reason;
 
 use crate::admin::{Board, Metrics};
 use crate::config::Config;

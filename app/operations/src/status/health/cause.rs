@@ -19,10 +19,10 @@ use pitr_timeline::states::StateReport;
 use super::facts::TaskFacts;
 use super::is_brief;
 use crate::log::job_reports::{JobSettings, JobStatus, SNAPSHOT_JOB};
+use crate::log::reason::{Reason, StorageFault};
 use crate::log::status::StoreError;
 use crate::preflight::hazards::Hazard;
 use crate::retention::pinned::PinnedData;
-use crate::status::reason::{Reason, StorageFault};
 use crate::volumes::logged::VolumeFault;
 
 /// The number of stores that a description names.
