@@ -46,12 +46,18 @@ class WithOwnLog(unittest.TestCase):
         say(f"{step}: the checkpoint stood for at most {self.it.longest_standstill(self.step_began):.0f} s")
         self.step_began = time.monotonic()
 
-    def test_every_time_stays_exact(self) -> None:
+    def test_a_store_without_credentials_gets_them_with_the_flag(self) -> None:
         it = self.it
         it.give_keys("first-keys")
         it.start_serve()
         it.wait("status names the missing flag", lambda: f"with `{SEND}`" in it.status())
         self.switch(self.restart)
+        it.wait_logged()
+
+    def test_every_time_stays_exact(self) -> None:
+        it = self.it
+        it.give_keys("first-keys")
+        it.start_serve(SEND)
         it.wait_logged()
         first_commit = len(it.commits)
         self.step_began = time.monotonic()

@@ -23,8 +23,8 @@ from interop.launchers.pd import RealPd
 from interop.launchers.storages import Minio
 from interop.launchers.tikv_stores import TikvServer
 
-# It only ends a test that hangs.
-LIMIT = 400
+# It only ends a test that hangs. TiKV retries an upload without credentials for seven minutes, and takes no other snapshot meanwhile.
+LIMIT = 900
 ENCRYPTION = """
 [security.encryption]
 data-encryption-method = "aes256-ctr"
