@@ -48,7 +48,7 @@ class Export(Recorded):
     def test_the_result_names_the_zone_of_timestamps(self) -> None:
         for number, (flags, zone) in enumerate([((), "UTC"), (("--time-zone", "+08:00"), "+08:00")]):
             export = "tables", "export", "types.times", "--format", "csv", "--to", self.folder / f"zone-{number}", "--accept-doubts", *flags
-            done = subprocess.run([TARGET / "tikv-pitr", *export, "-s", self.log], capture_output=True, text=True, timeout=600)
+            done = subprocess.run([TARGET / "tikv-pitr", *map(str, export), "-s", self.log], capture_output=True, text=True, timeout=600)
             self.assertIn(f"TIMESTAMP values are in the time zone {zone};", done.stdout, done)
 
     def test_the_export_of_a_database_names_the_tables_that_it_has_lost(self) -> None:

@@ -40,7 +40,7 @@ use crate::directory::Endpoint;
 use crate::flush_guard::Verdict;
 use crate::leadership::{Coordinated, Leadership, LostHistory, PauseCause, is_safe_to_resume};
 use crate::load_repair;
-use crate::own_log::{NO_LOG, NOT_KNOWN_YET, Registration, SpeaksSince};
+use crate::own_log::{NO_LOG, NOT_KNOWN_YET, Registration, SETTLED, SpeaksSince};
 use crate::pacing::{self, Event, FLUSH_TIMEOUT, Pacer};
 use crate::policy::{LAG_MESSAGE, LagStage};
 use crate::poll::{Polled, needs_early_polls, poll};
@@ -442,7 +442,7 @@ impl TaskCoordinator {
                 revision: self.registered,
                 task: self.task.name.clone(),
                 start_ts: Ts::new(self.task.info.start_ts),
-                known_since: self.began,
+                known_since: self.known_since(),
             };
             let (pd, metrics) = (self.shared.pd.clone(), self.shared.options.metrics.clone());
             let heard = self.heard.0.clone();
@@ -459,6 +459,15 @@ impl TaskCoordinator {
         }
         // Those that were aborted.
         while self.following.try_join_next().is_some() {}
+    }
+
+    /// A task that is paused with new credentials is loaded again, so no store can still log an earlier one of its name.
+    fn known_since(&self) -> Instant {
+        if self.is_renewed && self.task.paused {
+            self.began.checked_sub(SETTLED).unwrap_or(self.began)
+        } else {
+            self.began
+        }
     }
 
     /// Allows the checkpoint of this task to be raised, unless another coordinator leads by then.

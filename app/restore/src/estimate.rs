@@ -83,7 +83,7 @@ impl Estimate {
         let most = RestoredBytes::of(plan, versions).most;
         let failure = match tried {
             // The restore would begin again with another snapshot.
-            Ok(Err(failure)) => Some(failure).filter(|_| !plan.found_damaged_snapshot()),
+            Ok(Err(failure)) => (!plan.found_damaged_snapshot()).then_some(failure),
             Ok(Ok(outcome)) => (outcome.report.written == 0).then(|| plan.nothing_to_read()),
             Err(_) => None,
         };

@@ -143,7 +143,7 @@ class Paging(Workshop):
         began = time.monotonic()
         with outage():
             fired = self.seconds_until(began, fires=True)
-            seen = set()
+            seen: set[str] = set()
             while not seen or time.monotonic() - began < lasts:
                 self.assertRegex(", ".join(self.critical_alerts()), f"^({alert})$")
                 text = self.status()

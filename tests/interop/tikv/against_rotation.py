@@ -1,6 +1,7 @@
 """Credentials, keys and certificates change under load, on a real TiKV with TLS and encryption at rest."""
 
 import json
+import shutil
 import signal
 import tempfile
 import time
@@ -27,8 +28,10 @@ class WithOwnLog(unittest.TestCase):
     def setUp(self) -> None:
         server(), program("pd"), program("minio")
         self.place = Workplace(tempfile.mkdtemp(prefix="tikv-pitr-rotation-"))
+        self.addCleanup(shutil.rmtree, self.place.folder)
         self.it = SecuredDeployment(self.place, self.has_sidecar)
         self.addCleanup(self.it.stop)
+        self.step_began = time.monotonic()
 
     def switch(self, change: Callable[[], object]) -> None:
         """Makes a change that gives the task new credentials, and waits for that."""
