@@ -4,7 +4,7 @@
 //! mounts and synchronization tools.
 
 /// Files and folders of file managers, file systems and NAS devices. Windows ignores their case.
-const NAMES: [&str; 9] = [
+const NAMES: [&str; 11] = [
     "Thumbs.db",
     "ehthumbs.db",
     "desktop.ini",
@@ -13,6 +13,8 @@ const NAMES: [&str; 9] = [
     "Icon\r",
     "__MACOSX",
     "@eaDir",
+    "#recycle",
+    "#snapshot",
     "lost+found",
 ];
 
@@ -32,12 +34,18 @@ const SUFFIXES: [&str; 12] = [
     "_$folder$",
 ];
 
-/// Whether a file or a folder on this path, which is relative to the archive, belongs to another program.
-pub(crate) fn is_foreign(path: &str) -> bool {
+/// Whether the file at this path, which is relative to the archive, belongs to another program.
+pub(crate) fn is_foreign_file(path: &str) -> bool {
+    let name = path.rsplit('/').next().unwrap_or(path);
+    // Autosaves of Emacs, and locks of Office.
+    name.starts_with(['#', '~'])
+        || SUFFIXES.iter().any(|suffix| name.ends_with(suffix))
+        || is_foreign_folder(path)
+}
+
+/// Whether everything in this folder belongs to another program. Users name their own folders freely, such as `before-upgrade.bak`.
+pub(crate) fn is_foreign_folder(path: &str) -> bool {
     path.split('/').any(|part| {
-        // Hidden files of macOS, rsync, NFS and Vim; autosaves of Emacs; the trash of Synology; locks of Office.
-        part.starts_with(['.', '#', '~'])
-            || NAMES.iter().any(|name| name.eq_ignore_ascii_case(part))
-            || SUFFIXES.iter().any(|suffix| part.ends_with(suffix))
+        part.starts_with('.') || NAMES.iter().any(|name| name.eq_ignore_ascii_case(part))
     })
 }

@@ -279,7 +279,11 @@ fn visit_files(
                 .zip(entry.file_name().to_str())
                 .map(|(folder, file)| [folder, separator, file].concat());
             // Before it is looked at: the lock of Emacs is a broken link.
-            if name.is_some_and(|name| !is_wanted(&name) || foreign::is_foreign(&name)) {
+            let is_ignored = |name: &str| {
+                foreign::is_foreign_file(name)
+                    && (foreign::is_foreign_folder(name) || !entry.path().is_dir())
+            };
+            if name.is_some_and(|name| !is_wanted(&name) || is_ignored(&name)) {
                 continue;
             }
             let path = entry.path();

@@ -38,7 +38,7 @@ pub(crate) fn directory_of(prefix: &str, context: Context<'_>) -> Result<Option<
 pub(crate) fn is_listed(path: &str, prefix: &str) -> bool {
     path.starts_with(prefix)
         && !name::is_hidden(path.rsplit('/').next().unwrap_or(path))
-        && !crate::foreign::is_foreign(path)
+        && !crate::foreign::is_foreign_file(path)
 }
 
 /// The version of an object: an ETag alone need not change where a server takes it from something else than the content.

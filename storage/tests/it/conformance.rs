@@ -272,7 +272,7 @@ async fn files_of_other_programs_are_not_listed(storage: &SharedStorage) {
         "v1/@eaDir/1.meta",
         "v1/.~tmp~/1.meta",
     ];
-    let own = "v1/2.meta";
+    let own = "v1/before-upgrade.bak/2.meta";
     for name in foreign.iter().chain([&own]) {
         storage.put(name, "x".into()).await.unwrap();
     }
