@@ -13,6 +13,7 @@ from unittest import mock
 
 from harness import etcd
 from harness.counting_bucket import CountingBucket
+from harness.manual_clock import ManualClockCluster
 from harness.parts import Cluster, Sidecar, Volume
 from harness.polling import commit
 from harness.txn_client import TxnClient
@@ -95,6 +96,24 @@ class LoggedCluster(Scene):
         self.run_command(*into_directory)
         self.assertIn("already completed", self.run_command(*into_directory, code=USAGE).stderr)
 
+    def test_a_repeated_restore_notices_that_a_range_of_the_target_was_deleted(self) -> None:
+        self.write({b"other": b"value"})
+        target = Cluster(self.place, "target").start()
+        restore = "restore", "point", "-u", target.pd, "-s", self.url
+        self.run_command(*restore)
+        TxnClient(target.pd).call("KvDeleteRange", b"other", start_key=b"other", end_key=b"p")
+        self.assertIn("the target has changed since", self.run_command(*restore, code=CONFLICT).stderr)
+
+    def test_the_next_nightly_restore_of_the_latest_state_is_no_repetition(self) -> None:
+        target = ManualClockCluster(self.place, "target")
+        target.start()
+        restore = "restore", "point", "-u", target.pd, "-s", self.url, "--json"
+        restored = json.loads(self.run_command(*restore).stdout)["restored"]["tso"]
+        self.write({b"later": b"value"})
+        target.advance(24 * 3600)
+        self.assertIn("now selects a later time", self.run_command(*restore, code=CONFLICT).stderr)
+        self.assertIn("already completed", self.run_command(*restore, "--at", restored).stderr)
+
     def test_a_restore_that_is_ended_during_its_last_checks_is_completed_by_the_same_command(self) -> None:
         Volume(self.place, self.source, "data").format()
         self.write({b"later": b"value"})
@@ -106,7 +125,7 @@ class LoggedCluster(Scene):
                 first.send_signal(ending)
                 first.communicate()
             self.assertRegex(self.run_command(*restore).stdout, "verified: +yes")
-            self.assertIn("completed and verified", self.run_command("restore", "status", "-u", target.pd).stdout)
+            self.assertIn("already completed and verified", self.run_command(*restore).stderr)
             self.assertEqual(list(etcd.read_folder(TxnClient(target.pd), "/tikv-pitr/v1/resumable")), ["/tikv-pitr/v1/resumable/plan"])
 
     def test_a_dry_run_fails_where_the_restore_would(self) -> None:

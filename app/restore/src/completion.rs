@@ -1,16 +1,24 @@
 //! The result of a restore, kept in the target's PD, so that a user who has lost the output can run the command again.
 
+use std::path::Path;
+use std::time::Duration;
+
 use pitr_failure::{Advice, Code, Failure};
 use pitr_format::Ts;
+use pitr_format::digest::PairChecksum;
 use pitr_foundation::cluster::Cluster;
+use pitr_foundation::ranges::RawRange;
 use pitr_foundation::time;
 use pitr_restore_worker::restore::Versions;
-use pitr_timeline::{CheckedState, KeySelection};
+use pitr_timeline::{CheckedState, KeySelection, Purpose, RequestedTime};
 use serde::{Deserialize, Serialize};
 
 use super::identity::Identity;
 use super::volume_restore::VolumeOrigin;
 use super::{Restored, Source, ledger};
+
+/// For this long, a command with a relative time such as `latest` repeats its restore. Later, as in a nightly job, it asks for a new one.
+const RELATIVE_TIME_VALIDITY: Duration = Duration::from_secs(3600);
 
 /// What a restore has reported at its end.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -24,6 +32,30 @@ pub struct Completion {
     /// What must be read before the target is used.
     pub warnings: Vec<Advice>,
     problem: Option<Problem>,
+    /// What the target held. A range delete leaves no record, so only this shows it.
+    contents: Option<Contents>,
+}
+
+/// The stored form of a [`PairChecksum`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Contents {
+    crc64xor: u64,
+    pairs: u64,
+}
+
+impl From<PairChecksum> for Contents {
+    fn from(checksum: PairChecksum) -> Self {
+        Contents {
+            crc64xor: checksum.crc64xor,
+            pairs: checksum.pairs,
+        }
+    }
+}
+
+impl Contents {
+    async fn read(cluster: &Cluster, keys: &[RawRange], at: Ts) -> Option<Self> {
+        cluster.kv().checksum(keys, at).await.ok().map(Self::from)
+    }
 }
 
 /// The result in both of its forms.
@@ -92,8 +124,17 @@ pub async fn record(
         effect: failure.effect,
         action: failure.action,
     });
+    let now = cluster.now().await?;
+    // A restore changes some keys of a JuiceFS volume after its proof.
+    let contents = if restored.written.volumes.is_empty() {
+        let proof = restored.proof.as_ref();
+        proof.and_then(|proof| proof.now.checksum().map(Contents::from))
+    } else {
+        Contents::read(cluster, &restored.plan.target_keys(), now).await
+    };
     let completion = Completion {
-        completed_ts: cluster.now().await?.get(),
+        completed_ts: now.get(),
+        contents,
         is_verified: restored.is_verified,
         output,
         warnings: restored.warnings.clone(),
@@ -110,6 +151,7 @@ pub async fn of_repeated(
     cluster: &Cluster,
     source: &Source,
     versions: Versions,
+    temp_dir: &Path,
     refusal: Failure,
 ) -> Result<Completion, Failure> {
     let Some((identity, completion)) = find(cluster, source).await? else {
@@ -123,7 +165,7 @@ pub async fn of_repeated(
         let asked = Identity::of(plan, versions);
         identity.difference(&asked).is_none()
     };
-    let Some(plan) = plan.ok().filter(is_same) else {
+    let Some(mut plan) = plan.ok().filter(is_same) else {
         return Err(refusal);
     };
 
@@ -135,19 +177,52 @@ pub async fn of_repeated(
         );
         return Err(Failure { what, ..refusal });
     };
-    let (keys, now) = (plan.target_keys(), cluster.now().await?);
-    let client = cluster.kv();
-    let since = match client.find_change(&keys, completion.completed(), now).await {
-        Ok(None) => return Ok(completion),
-        Ok(Some(_)) => "has been written to",
-        Err(_) => "may have changed",
-    };
-    let what = format!(
-        "{}: this restore to {restored} was already {}, and the target {since} since",
-        refusal.what,
-        completion.summary()
-    );
-    Err(Failure { what, ..refusal })
+    if let Some(difference) = difference(cluster, source, &plan, &completion).await? {
+        let what = format!(
+            "{}: this restore to {restored} was already {}, and {difference}",
+            refusal.what,
+            completion.summary()
+        );
+        return Err(Failure { what, ..refusal });
+    }
+    if completion.is_verified {
+        // An audit may have found since then that the log is not exact at this time.
+        plan.review_schema_changes(temp_dir).await;
+        plan.trust(Purpose::Keys).require()?;
+    }
+    Ok(completion)
+}
+
+/// Returns why the target no longer holds what the command asks for.
+async fn difference(
+    cluster: &Cluster,
+    source: &Source,
+    plan: &CheckedState,
+    completion: &Completion,
+) -> Result<Option<&'static str>, Failure> {
+    const UNKNOWN: &str = "the target may have changed since";
+    let now = cluster.now().await?;
+    let completed = completion.completed();
+    let age = Duration::from_millis(now.physical_ms().saturating_sub(completed.physical_ms()));
+    if let Source::Log(source) = source
+        && plan.requested != RequestedTime::Absolute
+        && age > RELATIVE_TIME_VALIDITY
+        && source.open().await?.restored != plan.restored
+    {
+        return Ok(Some("the command now selects a later time"));
+    }
+
+    let keys = plan.target_keys();
+    match cluster.kv().find_change(&keys, completed, now).await {
+        Ok(None) => {}
+        Ok(Some(_)) => return Ok(Some("the target has been written to since")),
+        Err(_) => return Ok(Some(UNKNOWN)),
+    }
+    let contents = Contents::read(cluster, &keys, now).await;
+    Ok(match contents.zip(completion.contents) {
+        Some((found, recorded)) => (found != recorded).then_some("the target has changed since"),
+        None => completion.is_verified.then_some(UNKNOWN),
+    })
 }
 
 /// The complete restore that occupies the keys of `source`.

@@ -297,7 +297,14 @@ async fn restore(args: Args, stop: StopSignal) -> Outcome {
                 }
             }
             Err(failure) => {
-                let earlier = restore_result::earlier(&args.pd, &source, versions, failure).await?;
+                let earlier = restore_result::earlier(
+                    &args.pd,
+                    &source,
+                    versions,
+                    &options.temp_dir,
+                    failure,
+                )
+                .await?;
                 return restore_result::print_again(&earlier, args.output, args.accept_doubts);
             }
             Ok(restored) => break restored,
@@ -496,7 +503,13 @@ async fn show_plan(args: &Args) -> Outcome {
     let problem = match refusal {
         Some(refusal) if target.is_some() => {
             let source = Source::Log(Box::new(source));
-            let earlier = restore_result::earlier(&args.pd, &source, options.versions, refusal);
+            let earlier = restore_result::earlier(
+                &args.pd,
+                &source,
+                options.versions,
+                &options.temp_dir,
+                refusal,
+            );
             restore_result::problem_of(&earlier.await?, args.accept_doubts)
         }
         Some(refusal) => Some(refusal),

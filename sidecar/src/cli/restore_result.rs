@@ -1,5 +1,7 @@
 //! The end of `restore point` and `restore txn`: the result is recorded in the target, and a repeated command prints it again.
 
+use std::path::Path;
+
 use pitr_failure::{Code, Exit, Failure};
 use pitr_restore::completion::{self, Completion, Output};
 use pitr_restore::{Restored, Source, StopSignal};
@@ -46,13 +48,15 @@ pub(super) async fn earlier(
     pd: &PdArgs,
     source: &Source,
     versions: Versions,
+    temp_dir: &Path,
     failure: Failure,
 ) -> Result<Completion, Failure> {
     if !matches!(failure.code, Code::TargetNotEmpty | Code::TargetIsLogged) {
         return Err(failure);
     }
     let cluster = pd.connect().await?;
-    let completion = Box::pin(completion::of_repeated(&cluster, source, versions, failure)).await?;
+    let repeated = completion::of_repeated(&cluster, source, versions, temp_dir, failure);
+    let completion = Box::pin(repeated).await?;
     output::say(&format!(
         "this restore was already {}, so there is nothing to write",
         completion.summary()

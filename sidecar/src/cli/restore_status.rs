@@ -58,7 +58,7 @@ pub async fn run(args: Args) -> Outcome {
     if let Some((progress, completion)) = RestoreProgress::read_completed(&cluster).await? {
         args.output.show(&progress, || {
             format!(
-                "archive:   {}\nrestored:  to {}\nstarted:   {}\nstate:     {}",
+                "archive:   {}\nrestored:  to {}\nstarted:   {}\nstate:     {}; to check that the target has not changed since, repeat the restore",
                 progress.archive,
                 progress.restored.local,
                 progress.began.local,

@@ -80,7 +80,8 @@ pub async fn run(args: Args) -> Outcome {
     let mut restored = match restore_display::run(job, Lines::None).await {
         Ok(restored) => restored,
         Err(failure) => {
-            let earlier = restore_result::earlier(&args.pd, &source, versions, failure).await?;
+            let earlier =
+                restore_result::earlier(&args.pd, &source, versions, &temp_dir, failure).await?;
             return restore_result::print_again(&earlier, args.output, false);
         }
     };
