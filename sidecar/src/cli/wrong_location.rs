@@ -110,7 +110,8 @@ impl Contents {
             ))
             .action(check_url),
             Contents::Archives(folders) => {
-                let url = |folder| format!("{}/{folder}", uri.trim_end_matches('/'));
+                let (place, options) = uri.split_at(uri.find('?').unwrap_or(uri.len()));
+                let url = |folder| format!("{}/{folder}{options}", place.trim_end_matches('/'));
                 let mut urls = Vec::from_iter(folders.iter().take(MAX_NAMED).map(url));
                 urls.extend((folders.len() > MAX_NAMED).then(|| "and more".to_owned()));
                 failure(format!(

@@ -8,7 +8,7 @@ use pitr_proto::backup::{StorageBackend, StreamBackupTaskInfo};
 use pitr_proto::encryptionpb::{MasterKey, master_key};
 use pitr_storage::Location;
 use pitr_storage::cloud::has_credentials;
-use url::form_urlencoded::byte_serialize;
+use url::form_urlencoded::{byte_serialize, parse};
 
 /// The options of storage and key URLs that may be printed. An option that is not listed may be a secret.
 const PUBLIC_OPTIONS: [&str; 17] = [
@@ -93,10 +93,9 @@ fn without_secrets(url: &str) -> String {
     let is_public = |option: &&str| {
         let (name, value) = option.split_once('=').unwrap_or((option, ""));
         let name = name.to_ascii_lowercase().replace('_', "-");
-        // An endpoint can have a password or a signature.
-        let has_secret = ["@", "%40", "?", "%3F", "%3f"]
-            .iter()
-            .any(|mark| value.contains(mark));
+        // An endpoint can have a password or a signature, and a mistyped separator leaves the next option in the value.
+        let has_secret = value.contains('=')
+            || parse(value.as_bytes()).any(|(text, _)| text.contains(['@', '?', '=', ';', '&']));
         PUBLIC_OPTIONS.contains(&name.as_str()) && !has_secret
     };
     let options: Vec<_> = query.split('&').filter(is_public).collect();

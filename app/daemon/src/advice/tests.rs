@@ -42,6 +42,18 @@ fn only_values_with_the_same_role_are_filled_in() {
 }
 
 #[test]
+fn a_secret_behind_a_mistyped_separator_is_not_printed() {
+    for separator in [";", ",", " ", "?", "%26"] {
+        for assignment in ["=", "%3D"] {
+            let url = format!("s3://b/p?region=r{separator}secret-access-key{assignment}SECRET");
+            let known = arguments("get", Some(&url), &[]);
+            let printed = line(&known, command!["gaps", Archive]);
+            assert!(!printed.contains("SECRET"), "{printed}");
+        }
+    }
+}
+
+#[test]
 fn options_and_keys_are_carried_over_without_their_secrets() {
     let key = "aws-kms:///k?AWS_ACCESS_KEY_ID=A&REGION=r&AWS_SECRET_ACCESS_KEY=B,local:///key";
     let known = arguments("get", Some(URL), &[("master-key", key)]);
