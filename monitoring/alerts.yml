@@ -72,7 +72,7 @@ groups:
         # For an archive that was never checked, the age is counted from its start.
         expr: >-
           group by (job, task, cause) (
-          tikv_pitr_warning{cause!~"stores_down|index_repair|only_br"}
+          tikv_pitr_warning{cause!~"stores_down|index_repair|only_br|other_credentials"}
           or label_replace(tikv_pitr_last_proof_ts{outcome!~"proven|unknown|restored|gaps"} > 0, "cause", "check_failed", "", "")
           or label_replace(time() - (max by (job, task) (tikv_pitr_last_proof_ts) or max by (job, task) (tikv_pitr_recoverable_from_ts))
           / 262144 / 1000 > 86400, "cause", "unchecked", "", "")

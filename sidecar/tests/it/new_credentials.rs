@@ -182,6 +182,20 @@ fn tikvs_own_log_gets_new_keys_while_the_old_ones_still_work() {
 }
 
 #[test]
+fn status_warns_until_the_stores_have_written_with_new_keys() {
+    let dir = tempfile::tempdir().unwrap();
+    let url = Bucket::of(dir.path()).url();
+    let cluster = own_log(&url);
+
+    // These stores never write a log.
+    let _serve = serve_with(&cluster, &url.replace(SECRETS[2], "new-token"));
+    wait_until("`status` warns", || {
+        let status = cluster.run(&["status", "--verbose"]).stdout;
+        status.contains("has not been written with the new credentials")
+    });
+}
+
+#[test]
 fn a_paused_task_gets_new_keys_and_stays_paused() {
     let dir = tempfile::tempdir().unwrap();
     let url = Bucket::of(dir.path()).url();

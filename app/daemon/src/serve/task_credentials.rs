@@ -12,7 +12,7 @@ use pitr_failure::{Code, Failure, advice};
 use pitr_format::Ts;
 use pitr_foundation::cluster::Cluster;
 use pitr_operations::log::already_running;
-use pitr_operations::log::new_credentials::Renewal;
+use pitr_operations::log::new_credentials::{self, Renewal};
 use pitr_operations::log::reason::Reason;
 use pitr_operations::log::start::Request;
 use pitr_proto::backup::StorageBackend;
@@ -42,6 +42,7 @@ pub(super) fn watch(
         reports: reports.clone(),
         delivered: None,
         last_check: None,
+        switched: None,
     };
     Some(BackgroundTask::spawn(watcher.run()))
 }
@@ -55,6 +56,8 @@ struct Watcher {
     delivered: Option<StorageBackend>,
     /// When the checkpoint was read last, and its value.
     last_check: Option<(Instant, Option<Ts>)>,
+    /// When the task got new credentials, until its checkpoint has passed that time.
+    switched: Option<Ts>,
 }
 
 impl Watcher {
@@ -78,7 +81,11 @@ impl Watcher {
             let Err(failure) = self.update(task, &request).await else {
                 backoff.reset();
                 reported.clear();
-                self.show(task, already_running::require_options(task, &request).err());
+                let applied = self.require_progress(task).await;
+                let applied = applied
+                    .and_then(|()| already_running::require_options(task, &request))
+                    .and_then(|()| new_credentials::require_same_keys(task, &request));
+                self.show(task, applied.err());
                 continue;
             };
             let delay = backoff.next_delay();
@@ -121,6 +128,9 @@ impl Watcher {
             return Ok(());
         };
 
+        if renewal.is_premature(&self.cluster, request).await? {
+            return Ok(());
+        }
         if self.delivered == Some(renewal.storage()) {
             let is_needed = self.has_stalled(&task).await?
                 && renewal.is_current_refused(&request.clouds).await?;
@@ -134,7 +144,24 @@ impl Watcher {
             "the task continues with the new credentials"
         );
         self.delivered = Some(renewal.storage());
+        self.switched = Some(self.cluster.now().await?);
         Ok(())
+    }
+
+    /// Fails until the log has been written with the new credentials. A policy may admit them only from the machine of this process.
+    async fn require_progress(&mut self, task: &Task) -> Result<(), Failure> {
+        let Some(switched) = self.switched else {
+            return Ok(());
+        };
+        let checkpoint = self.cluster.tasks.global_checkpoint(&task.name).await;
+        if checkpoint.is_ok_and(|checkpoint| checkpoint > Some(switched)) {
+            self.switched = None;
+            return Ok(());
+        }
+        let what = "the log has not been written with the new credentials yet";
+        Err(Failure::new(Code::NotReady, what).action(
+            "do not revoke the old credentials yet; if the stores cannot use the new ones, give `serve` the old ones again",
+        ))
     }
 
     /// The URL is parsed again, because it may name a file with the credentials.

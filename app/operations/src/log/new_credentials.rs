@@ -28,6 +28,9 @@ use crate::preflight::{
     Command, Preflight, STABLE_TIKV, hazards, own_log_backup, storage_contract,
 };
 
+/// The code of [`require_same_keys`]. Separate credentials may be intended, so `status` distinguishes it from other problems of the settings.
+pub(crate) const OTHER_CREDENTIALS: Code = Code::BadStorageUrl;
+
 /// How long `log start` waits for the coordinator to end the pause.
 const COORDINATOR_TIMEOUT: Duration = Duration::from_secs(45);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -107,6 +110,25 @@ impl Renewal {
     /// The storage with the new credentials.
     pub fn storage(&self) -> StorageBackend {
         storage_of(&self.renewed)
+    }
+
+    /// Returns whether a task without credentials should stay so, because the stores may have their own.
+    ///
+    /// It gets permanent ones on request. It gets others only once a store has failed: they would expire, or reach PD unasked.
+    pub async fn is_premature(
+        &self,
+        cluster: &Cluster,
+        request: &Request,
+    ) -> Result<bool, Failure> {
+        let is_requested = request.sends_credentials && !is_temporary(&self.storage());
+        if is_requested || has_credentials(&storage_of(&self.current)) {
+            return Ok(false);
+        }
+        let errors = cluster.tasks.last_errors(&self.current.name).await?;
+        let is_needed = !errors.is_empty()
+            && (request.sends_credentials
+                || own_log_backup::detect_source(cluster).await? == Source::Builtin);
+        Ok(!is_needed)
     }
 
     /// Returns whether the storage refuses the credentials that the task has now.
@@ -261,6 +283,23 @@ impl Renewal {
             .renew(&self.renewed, self.registered, paused, own_pause);
         Ok(renewing.await?)
     }
+}
+
+/// Fails if `serve` has other keys than the task, and may not store them in PD. Whoever rotates them would revoke those of the task.
+pub fn require_same_keys(task: &Task, request: &Request) -> Result<(), Failure> {
+    let current = storage_of(task);
+    let mut own = request.storage_url.location()?.to_backend()?;
+    if request.sends_credentials || has_credentials(&own) || !has_credentials(&current) {
+        return Ok(());
+    }
+    let has_keys = request.clouds.lend_keys(&mut own).is_ok() && has_credentials(&own);
+    if !has_keys || with_credentials(current.clone(), &own)? == current {
+        return Ok(());
+    }
+    let what = "the task has other credentials than this process";
+    Err(Failure::new(OTHER_CREDENTIALS, what).action(
+        "before you revoke those of the task, restart `serve` with `--send-credentials-to-tikv`",
+    ))
 }
 
 /// Returns `storage` with the credentials of `source`, which is the same place.

@@ -19,6 +19,7 @@ use pitr_timeline::states::StateReport;
 use super::facts::TaskFacts;
 use super::is_brief;
 use crate::log::job_reports::{JobSettings, JobStatus, SNAPSHOT_JOB};
+use crate::log::new_credentials::OTHER_CREDENTIALS;
 use crate::log::reason::{Reason, StorageFault};
 use crate::log::status::StoreError;
 use crate::preflight::hazards::Hazard;
@@ -213,6 +214,9 @@ impl Cause<'_> {
             Cause::IndexRepair => ("index_repair", Warning),
             Cause::OnlyBr => ("only_br", Warning),
             Cause::BrBackups(_) => ("br_backups", Warning),
+            Cause::SettingsNotApplied(line) if is_about_other_credentials(line) => {
+                ("other_credentials", Warning)
+            }
             Cause::Conflict(_) | Cause::SettingsNotApplied(_) => ("settings", Warning),
             Cause::Pinned(_) => ("pinned", Warning),
             Cause::Unsafe(_) | Cause::OlderServe(_) => ("unsafe", Fault),
@@ -389,15 +393,22 @@ impl Cause<'_> {
             .map_or("fix the cause", StorageFault::remedy);
         let has_serve = task.own_state.is_some() || task.job_reports.coordinator.is_some();
         let has_url = settings.is_none_or(|settings| !settings.configured.is_empty());
-        let until_retry: Advice =
-            if !has_url && self.storage_fault() == Some(StorageFault::Credentials) {
-                "repeat your `log start` with the new credentials; the log then resumes by itself"
-                    .into()
-            } else if has_serve {
-                format!("{remedy}; the log resumes by itself").into()
-            } else {
-                format!("{remedy}; the log resumes once `serve` runs").into()
-            };
+        let is_refused = self.storage_fault() == Some(StorageFault::Credentials);
+        let until_retry: Advice = if is_refused
+            && task
+                .settings_problem
+                .is_some_and(is_about_other_credentials)
+        {
+            "restart `serve` with `--send-credentials-to-tikv`; the log then resumes by itself"
+                .into()
+        } else if is_refused && !has_url {
+            "repeat your `log start` with the new credentials; the log then resumes by itself"
+                .into()
+        } else if has_serve {
+            format!("{remedy}; the log resumes by itself").into()
+        } else {
+            format!("{remedy}; the log resumes once `serve` runs").into()
+        };
         let is_taking_snapshot =
             task.job_reports.jobs.iter().any(|job| {
                 job.name == SNAPSHOT_JOB && job.due_since.is_some() && job.failures == 0
@@ -623,6 +634,10 @@ impl fmt::Display for Cause<'_> {
 /// Returns whether the coordinator ends a pause by itself, again and again until the log works.
 fn is_retried(pause: &Pause) -> bool {
     pause.cause() == PauseCause::TemporaryFailure
+}
+
+fn is_about_other_credentials(settings_problem: &str) -> bool {
+    Code::of_line(settings_problem) == Some(OTHER_CREDENTIALS)
 }
 
 /// Names the first store of several that fail in the same way.

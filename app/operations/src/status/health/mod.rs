@@ -86,10 +86,11 @@ fn assess_state<'a>(task: &'a TaskFacts<'a>, causes: &mut Vec<Cause<'a>>) {
 /// Returns whether `serve` has made a pause to let the stores load the task again, and ends it within seconds.
 fn is_brief(pause: &Pause) -> bool {
     pause.cause() == PauseCause::Renewal
-        || pause
-            .message
-            .as_ref()
-            .is_some_and(|why| why.ends_with(RELOAD_MESSAGE_END))
+        || pause.is_error()
+            && pause
+                .message
+                .as_ref()
+                .is_some_and(|why| why.ends_with(RELOAD_MESSAGE_END))
 }
 
 fn assess_writers<'a>(task: &'a TaskFacts<'a>, causes: &mut Vec<Cause<'a>>) {
