@@ -173,23 +173,30 @@ impl ProvenLedger<'_> {
         mut done: RestoredPartition,
     ) -> Result<bool, Failure> {
         done.ranges = self.ranges_of(partitions, done.partition);
-        let mut expected = done.report.expected_scan;
-        let mut proof = self.prove(&done).await?;
-        if self.sets_counters && proof.now != expected {
-            let counters =
-                |at| juicefs_counters::digest(self.cluster, &proof.volumes, &done.ranges, at);
-            let (then, now) = (
-                counters(self.restored).await?,
-                counters(self.cluster.now().await?).await?,
-            );
-            // Sums cannot be subtracted, so each side gets the counters of the other.
-            proof.now.merge(&then);
-            expected.merge(&now);
-        }
-        Ok(proof.now == expected)
+        Ok(self.prove(&done).await?.now == done.report.expected_scan)
     }
 
+    /// Ignores the JuiceFS counters that an interrupted run may already have set, also if it has not proven this partition.
     async fn prove(&self, partition: &RestoredPartition) -> Result<Proof, Failure> {
+        let expected = partition.report.expected_scan;
+        let proof = self.read_partition(partition).await?;
+        if !self.sets_counters || proof.now == expected {
+            return Ok(proof);
+        }
+        let counters =
+            |at| juicefs_counters::digest(self.cluster, &proof.volumes, &partition.ranges, at);
+        // Sums cannot be subtracted, so each side gets the counters of the other.
+        let mut seen = proof.now;
+        seen.merge(&counters(self.restored).await?);
+        let mut wanted = expected;
+        wanted.merge(&counters(self.cluster.now().await?).await?);
+        if seen == wanted {
+            return Ok(Proof::equal_to(expected, proof.volumes));
+        }
+        Ok(proof)
+    }
+
+    async fn read_partition(&self, partition: &RestoredPartition) -> Result<Proof, Failure> {
         let ranges = partition.ranges.iter().filter_map(EncodedRange::user_keys);
         let ranges: Vec<_> = ranges.collect();
         let began = Instant::now();

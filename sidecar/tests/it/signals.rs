@@ -358,13 +358,10 @@ fn a_restore_that_is_stopped_anywhere_tells_the_truth_about_its_target() {
             }
             code => panic!("{code}: {}", ran.stderr),
         }
-        // One that was stopped is resumed, and one that wrote everything is refused as a target by its content.
+        // One that was stopped is resumed, and one that was complete prints its result again.
         if keys > 0 {
             let again = end_of(restore(&target.pd(), &url));
-            match ran.code {
-                130 => assert_eq!(again.json()["scan_digest"], whole["scan_digest"]),
-                _ => assert_eq!(again.code, 11, "{}", again.stderr),
-            }
+            assert_eq!(again.json()["scan_digest"], whole["scan_digest"]);
         }
         target = Cluster::start();
     }
