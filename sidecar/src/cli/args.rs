@@ -110,6 +110,7 @@ impl TaskArgs {
     /// The task that is named, or else the only one.
     pub async fn find(&self, cluster: &Cluster) -> Result<Task, Failure> {
         if let Some(name) = &self.task_name {
+            pitr_cluster::tasks::keys::check_name(name)?;
             return find_task(cluster, name).await;
         }
         let (mut tasks, _) = cluster.tasks.list().await?;

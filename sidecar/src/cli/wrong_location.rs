@@ -9,7 +9,7 @@ use pitr_foundation::StorageUrl;
 use pitr_storage::{Storage, StorageError};
 use tokio::time::timeout;
 
-use super::Outcome;
+use super::{Outcome, interruptible};
 
 /// These begin a new archive or snapshot, or only test a storage.
 const WRITERS: [&str; 5] = ["serve", "log start", "backup txn", "check", "speed-test"];
@@ -56,14 +56,20 @@ impl Locations {
         Locations { command, urls }
     }
 
-    /// Runs the command. Most commands fail by themselves, so only a failure costs requests.
-    pub async fn run(self, command: impl Future<Output = Outcome>) -> Outcome {
-        if LISTERS.contains(&&*self.command)
-            && let Some((uri, contents)) = first_without_archive(&self.urls).await
+    async fn require_archive(&self) -> Outcome {
+        if let Some((uri, contents)) = first_without_archive(&self.urls).await
             // `archive ls` also shows the leftovers of a speed test.
             && (self.command != "archive ls" || matches!(contents, Contents::Archives(_)))
         {
             return Err(contents.failure(&uri).effect("nothing was read or changed"));
+        }
+        Ok(Exit::Ok)
+    }
+
+    /// Runs the command. Most commands fail by themselves, so only a failure costs requests.
+    pub async fn run(self, command: impl Future<Output = Outcome>) -> Outcome {
+        if LISTERS.contains(&&*self.command) {
+            interruptible(|| self.require_archive()).await?;
         }
 
         let failure = match command.await {
