@@ -52,6 +52,7 @@ impl Harm {
 type Codes = &'static [i32];
 
 const DAMAGE: Codes = &[20];
+const NOT_VERIFIED: Codes = &[23];
 const GONE: Codes = &[10];
 const FINE: Codes = &[0];
 /// It is left to the verb whether it needs the object.
@@ -126,6 +127,11 @@ fn a_harmed_meta_is_damage_to_whoever_needs_all_of_them() {
             Harm::Gone | Harm::Directory => EITHER,
             _ => DAMAGE,
         };
+        // A restore finds the log files that the meta has left behind.
+        let restore = match harm {
+            Harm::Gone | Harm::Directory => NOT_VERIFIED,
+            _ => DAMAGE,
+        };
         check(
             &|archive| largest(archive, ".meta"),
             harm,
@@ -134,7 +140,7 @@ fn a_harmed_meta_is_damage_to_whoever_needs_all_of_them() {
                 ("archive stat", all),
                 ("archive cat OBJECT", cat),
                 ("verify data", all),
-                ("restore point --dry-run --accept-doubts", all),
+                ("restore point --dry-run --accept-doubts", restore),
                 ("log metadata", EITHER),
             ],
         );

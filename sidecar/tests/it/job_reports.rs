@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use crate::archives::GoldenArchive;
 use crate::coordination::leads;
 use crate::system::{Client, Cluster, Sidecar, Storage, wait_until};
 
@@ -31,7 +32,9 @@ fn the_process_with_the_settings_runs_the_jobs_and_is_missed_when_it_stops() {
         .all(|part| text.contains(part))
     });
     assert!(!leads(&worker));
-    status(&["-s", &other.url()]).fails_with(10, &["no task of this cluster writes"]);
+    status(&["-s", &other.url()]).fails_with(10, &["the storage holds no archive"]);
+    let unrelated = GoldenArchive::with_head("log-basic");
+    status(&["-s", &unrelated.url()]).fails_with(10, &["no task of this cluster writes"]);
 
     configured.stop();
     let overdue = "the job retention is overdue: PITR";

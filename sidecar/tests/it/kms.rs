@@ -118,6 +118,7 @@ impl Emulator {
             served
                 .answer(&uri, &headers, &serde_json::from_str(&body).unwrap())
                 .map(axum::Json)
+                .map_err(|(status, code)| (status, axum::Json(json!({"__type": code}))))
         };
         runtime.spawn(async { axum::serve(listener, Router::new().fallback(answer)).await });
         Emulator {

@@ -57,7 +57,7 @@ fn a_hundred_states_add_at_most_ten_requests_to_opening_an_archive() {
     };
     let commands: [&[&str]; 4] = [
         &["log", "metadata"],
-        &["restore", "point", "--dry-run"],
+        &["restore", "point", "--dry-run", "--accept-doubts"],
         &["snapshot", "list"],
         &["keep"],
     ];

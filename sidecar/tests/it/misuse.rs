@@ -181,9 +181,6 @@ fn values_of_a_wrong_form_are_refused_before_anything_is_asked() {
 fn needed_flags_are_named_when_they_are_missing() {
     for (verb, flags) in [
         ("log start", &["--storage", "--task-name"][..]),
-        ("log stop", &["--task-name"]),
-        ("log pause", &["--task-name"]),
-        ("log resume", &["--task-name"]),
         ("log metadata", &["--storage"]),
         ("restore point", &["--storage"]),
         ("verify data", &["--storage"]),

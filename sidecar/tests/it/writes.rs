@@ -16,7 +16,7 @@ use crate::system::{Client, Cluster, Sidecar, Storage, load};
 const LIST: &str = include_str!("../../../docs/writes.md");
 
 /// Calls that change nothing.
-const READS: [&str; 21] = [
+const READS: [&str; 22] = [
     "cdcpb.ChangeData/EventFeedV2",
     "etcdserverpb.Cluster/MemberList",
     "etcdserverpb.KV/Range",
@@ -35,6 +35,8 @@ const READS: [&str; 21] = [
     "pdpb.PD/Tso",
     // Only with `RawScan` requests.
     "tikvpb.Tikv/BatchCommands",
+    // Only with checksum requests.
+    "tikvpb.Tikv/Coprocessor",
     "tikvpb.Tikv/KvScan",
     "tikvpb.Tikv/KvScanLock",
     "tikvpb.Tikv/MvccGetByKey",
