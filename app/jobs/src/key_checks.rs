@@ -7,7 +7,6 @@ use pitr_failure::Failure;
 use pitr_format::Ts;
 use pitr_operations::snapshot::key_parts::{self, KeyPart};
 use pitr_operations::verification::key_check::CheckedKeys;
-use pitr_timeline::completeness::LOST_META;
 use pitr_timeline::last_runs::{self, Kind, LastRun};
 use pitr_timeline::restore_time::ReadAmounts;
 use pitr_timeline::tidb::index_builds;
@@ -44,8 +43,7 @@ pub(crate) async fn divide(host: &impl Host, at: Ts) -> Result<Option<Division>,
             .await?;
         let read = ReadAmounts::of(&state);
         // Only a plan of all keys shows this. The recorded result causes the snapshot that ends it.
-        if let Err(lost) = state.trust(Purpose::Keys).require_no_known_loss()
-            && lost.what.starts_with(LOST_META)
+        if let Some(lost) = state.trust(Purpose::Keys).lost_meta()
             && let Some(run) = LastRun::of(
                 Kind::Restore,
                 state.restored,

@@ -16,7 +16,6 @@ use pitr_storage::{SharedStorage, StorageError};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::completeness::LOST_META;
 use crate::restore_time::ReadAmounts;
 
 /// What is compared with the archive.
@@ -154,6 +153,8 @@ impl LastRun {
 
     /// Whether it failed because of a log file that no meta refers to.
     pub fn is_lost_meta(&self) -> bool {
+        // A stored run has only the text of its failure.
+        const LOST_META: &str = "a meta is probably lost";
         let problem = self.problem.as_ref();
         problem.is_some_and(|problem| problem.starts_with(LOST_META))
     }

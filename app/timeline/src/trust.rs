@@ -43,6 +43,8 @@ pub struct Trust {
     consent: Consent,
     /// What is known to be wrong.
     loss: Option<Failure>,
+    /// Whether that is only a meta that is probably lost.
+    is_loss_of_meta: bool,
     /// What has no proof, and was not accepted.
     doubt: Option<Failure>,
 }
@@ -67,6 +69,7 @@ impl Trust {
             .map(|(_, gap)| unproven(gap, archive).at(uri));
         Trust {
             loss: known_loss(&verdict, None).map(|loss| loss.at(uri)),
+            is_loss_of_meta: is_loss_of_meta(&verdict, None),
             doubt,
             verdict,
             consent,
@@ -81,6 +84,7 @@ impl Trust {
             .refuse_gaps()
             .err()
             .filter(|_| at == plan.restored || self.grade == Grade::Refused);
+        self.is_loss_of_meta = gap.is_none() && is_loss_of_meta(&self.verdict, ddl);
         self.loss = gap.or(inexact);
         // A stray log file is usually harmless, but it is more than a lack of proof.
         if let (Some(doubt), Some(log)) = (&mut self.doubt, &plan.log)
@@ -132,6 +136,11 @@ impl Trust {
         self.loss.clone().map_or(Ok(()), Err)
     }
 
+    /// Returns the known loss, if its only cause is a meta that is probably lost.
+    pub fn lost_meta(&self) -> Option<Failure> {
+        self.loss.clone().filter(|_| self.is_loss_of_meta)
+    }
+
     /// Returns the outcome of a reader that has found nothing. In data that is not exact, `absent` may be wrong.
     pub fn absence(&self, absent: Failure) -> Failure {
         match self.require() {
@@ -144,14 +153,25 @@ impl Trust {
     }
 }
 
+/// Returns the gap that a failure names. The remedies for a DDL job and for a lost meta are sufficient only if nothing else is wrong.
+fn reported_gap<'a>(verdict: &'a Verdict, ddl: Option<&DdlReport>) -> Option<&'a Gap> {
+    let rank = |gap: &&Gap| (is_of_ddl(gap, ddl), matches!(gap.cause, Cause::LostMeta(_)));
+    verdict.inexact_gaps(false).min_by_key(rank)
+}
+
+fn is_of_ddl(gap: &Gap, ddl: Option<&DdlReport>) -> bool {
+    ddl.is_some_and(|ddl| ddl.explains(gap))
+}
+
+fn is_loss_of_meta(verdict: &Verdict, ddl: Option<&DdlReport>) -> bool {
+    reported_gap(verdict, ddl).is_some_and(|gap| matches!(gap.cause, Cause::LostMeta(_)))
+}
+
 fn known_loss(verdict: &Verdict, ddl: Option<&DdlReport>) -> Option<Failure> {
-    // The remedies for these two are sufficient only if nothing else is wrong.
-    let is_of_ddl = |gap: &Gap| ddl.is_some_and(|ddl| ddl.explains(gap));
-    let rank = |gap: &&Gap| (is_of_ddl(gap), matches!(gap.cause, Cause::LostMeta(_)));
-    let gap = verdict.inexact_gaps(false).min_by_key(rank)?;
+    let gap = reported_gap(verdict, ddl)?;
     let failure = Failure::new(Code::RestoredAroundGaps, doubts::describe(gap));
     Some(match ddl.and_then(DdlReport::failure) {
-        Some(of_ddl) if is_of_ddl(gap) => of_ddl,
+        Some(of_ddl) if is_of_ddl(gap, ddl) => of_ddl,
         _ if matches!(gap.cause, Cause::LostMeta(_)) => failure.action(doubts::remedy(gap)),
         _ => failure,
     })

@@ -2,7 +2,7 @@
 
 use pitr_failure::Failure;
 use pitr_format::Ts;
-use pitr_timeline::completeness::{LOST_META, has_unsupervised_period};
+use pitr_timeline::completeness::has_unsupervised_period;
 use pitr_timeline::{LogSource, Purpose, Timeline, When};
 
 /// The first snapshot from `at` on that the log has reached.
@@ -23,9 +23,6 @@ pub async fn time_to_verify(timeline: &Timeline, at: Ts) -> Result<Ts, Failure> 
     let source = LogSource::at(timeline.clone(), When::at(at));
     // The verification reports any other problem of this time.
     let opened = Box::pin(source.open()).await;
-    let is_superseded = opened.is_ok_and(|state| {
-        let verdict = state.trust(Purpose::Keys).require_no_known_loss();
-        verdict.is_err_and(|failure| failure.what.starts_with(LOST_META))
-    });
+    let is_superseded = opened.is_ok_and(|state| state.trust(Purpose::Keys).lost_meta().is_some());
     Ok(if is_superseded { later } else { at })
 }

@@ -34,7 +34,7 @@ use pitr_archive::Archive;
 use pitr_archive::inventory::tail;
 use pitr_format::Ts;
 use pitr_restore_worker::Progress;
-use pitr_timeline::completeness::{LOST_META, Verdict};
+use pitr_timeline::completeness::Verdict;
 use pitr_timeline::{
     Begin, CheckedState, KeySelection, LogSource, Purpose, Timeline, Trust, last_runs, lineage,
 };
@@ -224,10 +224,11 @@ async fn check(
         Some(live) => while_gc_is_held(live.cluster(), plan.restored, running).await??,
         None => running.await?,
     };
+    let trust = plan.trust(Purpose::Keys);
     if live.is_none()
-        && let Err(wrong) = plan.trust(Purpose::Keys).require_no_known_loss()
+        && let Err(wrong) = trust.require_no_known_loss()
     {
-        if wrong.code == Code::TidbNotVerified || wrong.what.starts_with(LOST_META) {
+        if wrong.code == Code::TidbNotVerified || trust.lost_meta().is_some() {
             return Err(wrong.effect("a restore to this point in time may differ from the cluster"));
         }
         return Err(wrong

@@ -21,9 +21,6 @@ pub use self::refusal::describe_damage;
 use crate::doubts;
 use crate::recovery_window::{ArchiveFacts, DamagedSnapshot};
 
-/// How the failure for a log file without a meta begins. Stored results of verifications are recognized by it.
-pub const LOST_META: &str = "a meta is probably lost";
-
 /// The verdict on an archive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
