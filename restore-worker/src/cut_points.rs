@@ -4,7 +4,7 @@ use bytes::Bytes;
 use pitr_archive::merge::{MergeStream, SortError};
 use pitr_format::key::TS_LEN;
 
-use crate::cut::SortedRecords;
+use crate::join::SortedRecords;
 
 /// The encoded keys at which parts of about `bytes` bytes begin, but for the first part. All versions of a key stay together.
 pub(crate) fn cut_points(records: &SortedRecords, bytes: u64) -> Result<Vec<Bytes>, SortError> {

@@ -1,8 +1,8 @@
 //! What a reader of the target must see at the restored ts, told from the records alone while
-//! they are cut: the far end of the scan digest, without a second engine.
+//! they are joined: the far end of the scan digest, without a second engine.
 //!
 //! Only kept records pass (puts and deletes up to the restored ts), so the newest write record of
-//! a user key decides. Called by [`crate::cut`], newest write record first, then the key's values.
+//! a user key decides. Called by [`crate::join`], newest write record first, then the key's values.
 
 use pitr_format::Ts;
 use pitr_format::digest::ScanDigest;

@@ -2,7 +2,7 @@
 //!
 //! Kept are write records of type put and delete with start < commit ts ≤ T. Values of the
 //! default column family are candidates with shift ts ≤ start ts ≤ T: whether a kept write record
-//! refers to them is known only after the sort (see `cut`).
+//! refers to them is known only after the sort (see `join`).
 //!
 //! Records that *delete a key of a column family* (rollback clean-up) are never applied: what they
 //! remove is a rollback record, or the value of a transaction that was rolled back, and neither

@@ -9,7 +9,9 @@
 //! | `point` | chooses the snapshot for a point in time, and has `pitr-archive` plan and judge the log since |
 //! | `partition` | which keys are restored together |
 //! | `filter`, `rewrite` | which records, under which key |
-//! | `cut`, [`sst`] | join of values and write records, files per target region |
+//! | `join` | write records with their values, key by key |
+//! | `reader` | the joined keys, for a loop |
+//! | `cut`, [`sst`] | the joined records, as files for each region of the target |
 //! | `base` | a snapshot that the log goes on from |
 //! | `restore` | the driver: all of the above into a [`target`], with a report and its proof |
 //! | `service` (feature `import`) | `import_sstpb.ImportSST` over an engine |
@@ -60,9 +62,13 @@ pub mod engine;
 mod expect;
 #[doc(hidden)]
 pub mod filter;
+#[doc(hidden)]
+pub mod join;
 mod partition;
 #[doc(hidden)]
 pub mod point;
+#[doc(hidden)]
+pub mod reader;
 #[doc(hidden)]
 pub mod regions;
 #[doc(hidden)]

@@ -5,20 +5,20 @@ use std::fmt::Display;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use bytes::Bytes;
-use parking_lot::Mutex;
+use futures::try_join;
 use pitr_archive::verdict::Verdict;
-use pitr_format::digest::QuickDigest;
-use pitr_format::{Class, EncodedRange, Ts};
+use pitr_format::{Class, Ts};
+use tokio::sync::mpsc;
 
 use crate::point::{PointPlan, plan_point};
+use crate::reader::PartitionVisitor;
 use crate::restore::{KnownFiles, MemoryLedger, SharedRestore, Versions};
-use crate::sst::{SstFactory, SstFile, Tables, visit_newest};
-use crate::target::{Target, TargetError, TargetRegion};
-use crate::{Archive, Env, PlanError, Report, RestoreError, RestoreOptions};
+use crate::sst::{SstFactory, Tables};
+use crate::target::{Target, TargetError};
+use crate::{Archive, PlanError, Report, RestoreError, RestoreOptions};
 
-/// The size of the pairs that each partition holds in memory for a visitor.
+/// The size of the records that each partition holds in memory for a visitor.
 const VISITED_BATCH_BYTES: u64 = 1 << 20;
 
 /// The data of an archive at one point in time: the best snapshot, and the log since then.
@@ -91,35 +91,24 @@ impl State {
     /// Like [`State::for_each`], but stops at the first error of `visit`, and returns its text as [`RestoreError::Target`].
     pub async fn try_for_each<E: Display>(
         &self,
-        visit: impl FnMut(Bytes, Bytes) -> Result<(), E> + Send,
+        mut visit: impl FnMut(Bytes, Bytes) -> Result<(), E> + Send,
     ) -> Result<Report, RestoreError> {
-        let target = VisitingTarget {
-            env: self.archive.env().clone(),
-            visitor: Mutex::new(Visitor {
-                visit,
-                digest: QuickDigest::default(),
-                result: Ok(()),
-            }),
+        let options = self.options(Tables::portable().writer);
+        let defaults = Default::default();
+        let restore = self.restore(&options, Versions::Newest, &defaults);
+        // `visit` may borrow from the caller, so it cannot run on the threads that read.
+        let (sender, mut batches) = mpsc::channel(1);
+        let reading = restore.read(send_pairs(sender), options, Arc::default(), true);
+        let visiting = async move {
+            while let Some(batch) = batches.recv().await {
+                for (key, value) in batch {
+                    visit(key, value).map_err(|error| TargetError::new(Class::Permanent, error))?;
+                }
+            }
+            Ok(())
         };
-        let defaults = self.options(Tables::portable().writer);
-        let region_bytes = defaults.batch_bytes;
-        let options = RestoreOptions {
-            batch_bytes: VISITED_BATCH_BYTES,
-            ingests: 1,
-            ..defaults
-        };
-        let report = self
-            .run(&target, options, region_bytes, Versions::Newest)
-            .await?;
-        let visited = target.visitor.into_inner().digest;
-        if Some(visited) != report.expected_scan.quick() {
-            return Err(RestoreError::NotProven(format!(
-                "the {} visited pairs differ from the {} in the archive",
-                visited.count(),
-                report.expected_scan.count()
-            )));
-        }
-        Ok(report)
+        let (outcome, ()) = try_join!(reading, visiting)?;
+        Ok(outcome.report)
     }
 
     /// Restores the records, with their timestamps, into an empty `target`. `sst` creates the kind of files that it ingests.
@@ -129,88 +118,51 @@ impl State {
         sst: Arc<dyn SstFactory>,
     ) -> Result<Report, RestoreError> {
         let options = self.options(sst);
-        let region_bytes = options.batch_bytes;
-        self.run(target, options, region_bytes, Versions::All).await
+        let defaults = Default::default();
+        let restore = self.restore(&options, Versions::All, &defaults);
+        Ok(restore.run(target, options, Arc::default()).await?.report)
     }
 
     fn options(&self, sst: Arc<dyn SstFactory>) -> RestoreOptions {
         RestoreOptions::new(&self.temp_dir, sst, self.archive.env().clone())
     }
 
-    async fn run(
-        &self,
-        target: &dyn Target,
-        options: RestoreOptions,
-        region_bytes: u64,
+    fn restore<'a>(
+        &'a self,
+        options: &RestoreOptions,
         versions: Versions,
-    ) -> Result<Report, RestoreError> {
-        let restore = SharedRestore {
+        (ledger, known_files): &'a (MemoryLedger, KnownFiles),
+    ) -> SharedRestore<'a> {
+        SharedRestore {
             base: self.point.base.as_ref(),
             plan: &self.point.plan,
             storage: self.archive.storage().clone(),
-            region_bytes,
+            region_bytes: options.batch_bytes,
             versions,
-            ledger: &MemoryLedger::default(),
+            ledger,
             index: None,
-            known_files: &KnownFiles::default(),
-        };
-        Ok(restore.run(target, options, Arc::default()).await?.report)
-    }
-}
-
-struct VisitingTarget<F> {
-    env: Env,
-    visitor: Mutex<Visitor<F>>,
-}
-
-struct Visitor<F> {
-    visit: F,
-    digest: QuickDigest,
-    /// After an error, other partitions must not call the function again.
-    result: Result<(), String>,
-}
-
-#[async_trait]
-impl<E: Display, F: FnMut(Bytes, Bytes) -> Result<(), E> + Send> Target for VisitingTarget<F> {
-    async fn regions(&self, _: &EncodedRange) -> Result<Vec<TargetRegion>, TargetError> {
-        Ok(vec![TargetRegion {
-            range: EncodedRange::ALL,
-            handle: Arc::new(()),
-        }])
-    }
-
-    async fn ingest(&self, _: &TargetRegion, ssts: &[SstFile]) -> Result<(), TargetError> {
-        let files = ssts.to_vec();
-        let read = move || {
-            let mut pairs = Vec::new();
-            let collect = |key, value| {
-                pairs.push((key, value));
-                true
-            };
-            visit_newest(Tables::portable().reader.as_ref(), &files, collect).map(|()| pairs)
-        };
-        let pairs = self
-            .env
-            .unblock(read)
-            .await
-            .map_err(permanent)?
-            .map_err(permanent)?;
-        let Visitor {
-            visit,
-            digest,
-            result,
-        } = &mut *self.visitor.lock();
-        if result.is_ok() {
-            *result = pairs.into_iter().try_for_each(|(key, value)| {
-                digest.add(&key, &value);
-                visit(key, value).map_err(|error| error.to_string())
-            });
+            known_files,
         }
-        result.clone().map_err(permanent)
     }
 }
 
-/// A retry would pass pairs twice.
-fn permanent(cause: impl Display) -> TargetError {
-    TargetError::new(Class::Permanent, cause)
+/// Returns a visitor that sends keys with their values in batches.
+fn send_pairs(sender: mpsc::Sender<Vec<(Bytes, Bytes)>>) -> PartitionVisitor {
+    Arc::new(move |reader| {
+        let mut batch = Vec::new();
+        let mut bytes = 0;
+        while let Some(version) = reader.next_version() {
+            let Some(value) = version.value else { continue };
+            batch.push((
+                Bytes::copy_from_slice(version.key),
+                Bytes::copy_from_slice(value),
+            ));
+            bytes += version.record_bytes;
+            if bytes >= VISITED_BATCH_BYTES {
+                sender.blocking_send(std::mem::take(&mut batch))?;
+                bytes = 0;
+            }
+        }
+        Ok(sender.blocking_send(batch)?)
+    })
 }

@@ -63,6 +63,16 @@ pub struct TargetRegion {
     pub handle: Arc<dyn Any + Send + Sync>,
 }
 
+impl TargetRegion {
+    /// Returns the only region of a target that is not divided.
+    pub fn whole() -> Self {
+        TargetRegion {
+            range: EncodedRange::ALL,
+            handle: Arc::new(()),
+        }
+    }
+}
+
 impl fmt::Debug for TargetRegion {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("TargetRegion")

@@ -8,21 +8,18 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
-use bytes::Bytes;
 use parking_lot::Mutex;
 use pitr_cluster::tasks::Task;
 use pitr_failure::{Failure, advice, command};
-use pitr_format::{EncodedRange, Ts};
+use pitr_format::Ts;
 use pitr_foundation::cluster::Cluster;
 use pitr_foundation::juicefs::kept::{KeptContents, Reach};
 use pitr_foundation::juicefs::{self, Setting};
 use pitr_foundation::ranges::{self, RawRange};
 use pitr_foundation::time;
 use pitr_restore_worker::Progress;
+use pitr_restore_worker::reader::PartitionReader;
 use pitr_restore_worker::restore::Versions;
-use pitr_restore_worker::sst::SstFile;
-use pitr_restore_worker::target::{Target, TargetError, TargetRegion};
 use pitr_storage::cloud::CloudAccess;
 use pitr_timeline::volumes_read::VolumesRead;
 use pitr_timeline::{CheckedState, Writing};
@@ -192,37 +189,28 @@ pub async fn of_archive(
     temp_dir: PathBuf,
     progress: Arc<Progress>,
 ) -> Result<Vec<Volume>, Failure> {
-    let scales = Scales {
-        volumes: state.volumes().clone(),
-        bytes: Mutex::default(),
+    let sizes = Arc::new(Mutex::new(Sizes::new()));
+    let add_partition = {
+        let volumes = state.volumes().clone();
+        let sizes = sizes.clone();
+        move |reader: &mut PartitionReader<'_>| {
+            add_sizes(reader, &volumes, &sizes);
+            Ok(())
+        }
     };
     let writing = Writing {
         versions: Versions::All,
         needs_scan_digest: false,
         ..Writing::default()
     };
+    let options = state.worker_options(temp_dir);
     state
-        .write_to(
-            &scales,
-            writing,
-            state.worker_options(temp_dir),
-            progress.clone(),
-        )
+        .read(add_partition, writing, options, progress)
         .await?;
     let window = Reach::Age(time::lag(state.restored, log_min));
-    let bytes = scales.bytes.into_inner();
-    let parts = progress.expected();
+    let sizes = sizes.lock();
     let volume = |(path, setting): (String, Setting)| {
-        let (start, end) = juicefs::range_of(&path);
-        let until = |key: &[u8]| {
-            let behind = parts.partition_point(|part| part.last_key[..] < *key);
-            let part = behind.checked_sub(1).map(|last| &parts[last]);
-            part.map_or(0, |part| part.until_here.count())
-        };
-        let size = (
-            until(&end) - until(&start),
-            bytes.get(&path).copied().unwrap_or_default(),
-        );
+        let size = sizes.get(&path).copied().unwrap_or_default();
         // An archive is read without asking anybody else.
         let contents = KeptContents {
             trash_days: setting.trash_days,
@@ -242,39 +230,29 @@ pub async fn of_archive(
         .collect())
 }
 
-/// Takes what a restore would write, weighs it and keeps nothing. Each volume is a region of its own, so that no file
-/// holds keys of two.
-struct Scales {
-    volumes: Arc<VolumesRead>,
-    /// By the path of the volume.
-    bytes: Mutex<BTreeMap<String, u64>>,
-}
+/// The number of keys of each volume, and the bytes of all their versions, by the path of the volume.
+type Sizes = BTreeMap<String, (u64, u64)>;
 
-#[async_trait]
-impl Target for Scales {
-    async fn regions(&self, _: &EncodedRange) -> Result<Vec<TargetRegion>, TargetError> {
-        let mut bounds = BTreeMap::from([(Bytes::new(), None)]);
-        for path in self.volumes.settings().keys() {
-            let range = EncodedRange::of_user_keys(&[juicefs::range_of(path)]).remove(0);
-            bounds.insert(range.start, Some(path.clone()));
-            bounds.entry(range.end).or_default();
-        }
-        let ends = bounds.keys().skip(1).cloned().chain([Bytes::new()]);
-        let ends: Vec<_> = ends.collect();
-        let regions = bounds.into_iter().zip(ends);
-        let regions = regions.map(|((start, path), end)| TargetRegion {
-            range: EncodedRange::new(start, end),
-            handle: Arc::new(path),
-        });
-        Ok(regions.collect())
-    }
+/// The settings of a volume sort behind its other keys, and later partitions are read first. So `volumes` has all that matter here.
+fn add_sizes(reader: &mut PartitionReader<'_>, volumes: &VolumesRead, sizes: &Mutex<Sizes>) {
+    let paths = volumes.settings().into_keys();
+    let mut ranges: Vec<_> = paths.map(|path| (juicefs::range_of(&path), path)).collect();
+    ranges.sort();
 
-    async fn ingest(&self, region: &TargetRegion, ssts: &[SstFile]) -> Result<(), TargetError> {
-        if let Some(Some(path)) = region.handle.downcast_ref::<Option<String>>() {
-            *self.bytes.lock().entry(path.clone()).or_default() +=
-                ssts.iter().map(|file| file.raw_bytes).sum::<u64>();
+    let mut next = reader.next_version();
+    for ((start, end), path) in ranges {
+        let mut keys = 0;
+        let mut bytes = 0;
+        while let Some(version) = next.filter(|version| *version.key < *end) {
+            if *version.key >= *start {
+                keys += u64::from(version.value.is_some());
+                bytes += version.record_bytes;
+            }
+            next = reader.next_version();
         }
-        Ok(())
+        let mut sizes = sizes.lock();
+        let size = sizes.entry(path).or_default();
+        *size = (size.0 + keys, size.1 + bytes);
     }
 }
 

@@ -17,11 +17,9 @@ use pitr_format::record::RecordIter;
 use pitr_format::{Cf, Ts};
 use pitr_foundation::{juicefs, ranges, time};
 use pitr_restore_worker::base::Base;
-use pitr_restore_worker::{
-    Damage, Env, Plan, Progress, RestoreError, RestoreOptions, RestoreSource, Window, restore,
-};
+use pitr_restore_worker::restore::{KnownFiles, MemoryLedger, SharedRestore, Versions};
+use pitr_restore_worker::{Damage, Env, Plan, Progress, RestoreError, RestoreOptions, Window};
 use pitr_timeline::base;
-use pitr_timeline::no_target::NoTarget;
 use pitr_timeline::plan::{LogState, RestorePlan};
 use pitr_timeline::recovery_window::ArchiveFacts;
 use pitr_timeline::volumes_read::{History, VolumesRead};
@@ -209,12 +207,19 @@ async fn read_snapshot(
     found.watch(&progress);
     let plan = Plan::of_snapshot(base.storage.uri(), base.ts, env);
     let options = RestoreOptions::rocks(temp_dir, env.clone());
-    let storage = base.storage.clone();
-    let source = RestoreSource {
+    let snapshot = SharedRestore {
         base: Some(base),
         plan: &plan,
+        storage: base.storage.clone(),
+        region_bytes: options.batch_bytes,
+        versions: Versions::All,
+        ledger: &MemoryLedger::default(),
+        index: None,
+        known_files: &KnownFiles::default(),
     };
-    let read = restore(source, storage, &NoTarget, options, progress).await;
+    let read = snapshot
+        .read(Arc::new(|_| Ok(())), options, progress, false)
+        .await;
     read.map(drop)
         .map_err(|error| restore_failure(&error, false, 0))
 }

@@ -19,6 +19,7 @@ use pitr_foundation::cluster::{Cluster, scan};
 use pitr_foundation::{ranges, time};
 use pitr_proto::backup::File;
 use pitr_restore_worker::base::Base;
+use pitr_restore_worker::reader::{PartitionReader, PartitionVisitor};
 use pitr_restore_worker::restore::Partition;
 use pitr_restore_worker::restore::{
     KnownFiles, Ledger, MemoryLedger, Outcome, PartitionIndex, SharedRestore, Versions,
@@ -119,7 +120,7 @@ impl From<&Warning> for Advice {
     }
 }
 
-/// How a state is written to a target.
+/// How a state is read, or written to a target.
 #[derive(Clone, Copy)]
 pub struct Writing<'a> {
     /// Which versions of each key.
@@ -398,6 +399,53 @@ impl CheckedState {
         } else {
             Box::pin(restore.run_without_sha256(&guarded, options, progress.clone())).await
         };
+        self.conclude(ended, writing, &progress).await
+    }
+
+    /// Reads all records, and calls `visit` with each partition, on several threads at a time. Discard its output after a failure.
+    pub async fn read(
+        &self,
+        visit: impl Fn(&mut PartitionReader<'_>) -> Result<(), Failure> + Send + Sync + 'static,
+        writing: Writing<'_>,
+        options: RestoreOptions,
+        progress: Arc<Progress>,
+    ) -> Result<Outcome, Failure> {
+        self.volumes.watch(&progress);
+        let checked_volumes = self.checked_volumes().cloned();
+        let visitor: PartitionVisitor = Arc::new(move |reader| {
+            if let Some(volumes) = &checked_volumes {
+                volumes.refuse_replaced()?;
+            }
+            Ok(visit(reader)?)
+        });
+        let defaults = Default::default();
+        let restore = self.restore(writing, &options, &defaults);
+        let reading = restore.read(
+            visitor,
+            options,
+            progress.clone(),
+            writing.needs_scan_digest,
+        );
+        let ended = Box::pin(reading).await;
+        self.conclude(ended, writing, &progress).await
+    }
+
+    /// Reads all records only to check them, and to compute their digests.
+    pub async fn check_records(
+        &self,
+        writing: Writing<'_>,
+        options: RestoreOptions,
+    ) -> Result<Outcome, Failure> {
+        self.read(|_| Ok(()), writing, options, Arc::default())
+            .await
+    }
+
+    async fn conclude(
+        &self,
+        ended: Result<Outcome, RestoreError>,
+        writing: Writing<'_>,
+        progress: &Progress,
+    ) -> Result<Outcome, Failure> {
         let is_touched = writing.is_durable && progress.target_touched();
         let (_, records) = progress.ingested_amount();
         if let Err(refusal) = self.refuse_replaced_volume() {
@@ -405,6 +453,10 @@ impl CheckedState {
         }
         match ended {
             Ok(outcome) => Ok(outcome),
+            Err(RestoreError::Visitor(error)) => Err(error
+                .downcast_ref()
+                .cloned()
+                .unwrap_or_else(|| Failure::from_error(Code::Internal, &*error))),
             Err(error) => Err(self.failure_of(&error, is_touched, records).await),
         }
     }
@@ -465,11 +517,15 @@ impl CheckedState {
     }
 
     fn refuse_replaced_volume(&self) -> Result<(), Failure> {
+        self.checked_volumes()
+            .map_or(Ok(()), |volumes| volumes.refuse_replaced())
+    }
+
+    fn checked_volumes(&self) -> Option<&Arc<VolumesRead>> {
         let origin = self.origin.as_ref();
-        if origin.is_some_and(|origin| !origin.checks_volumes) {
-            return Ok(());
-        }
-        self.volumes.refuse_replaced()
+        origin
+            .is_none_or(|origin| origin.checks_volumes)
+            .then_some(&self.volumes)
     }
 
     fn restore<'a>(

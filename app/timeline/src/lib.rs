@@ -35,7 +35,6 @@ pub mod last_runs;
 pub mod lineage;
 mod listing_cache;
 pub mod meanwhile;
-pub mod no_target;
 pub mod past_log;
 pub mod plan;
 pub mod present;

@@ -17,9 +17,8 @@ use tokio::sync::mpsc;
 
 use super::progress::ExpectedPart;
 use super::{Progress, Report, RestoreError, RestoreOptions, lost};
-use crate::cut::{
-    Batch, CutError, CutOptions, CutTally, Cutter, FetchedRecords, SortedRecords, Versions,
-};
+use crate::cut::{Batch, CutError, CutOptions, Cutter};
+use crate::join::{FetchedRecords, Join, SortedRecords, Tally, Versions};
 use crate::regions::{self, RegionTable};
 use crate::sst::SstFile;
 use crate::target::{Target, TargetError, TargetRegion};
@@ -34,7 +33,7 @@ pub(super) struct Ingest<'a> {
     pub(super) versions: Versions,
     /// The target takes what was committed up to here from a snapshot.
     pub(super) fetched_until: Ts,
-    /// See [`Cutter::with_marks`].
+    /// See [`Join::with_marks`].
     pub(super) marks: Vec<Bytes>,
     pub(super) needs_sha256: bool,
     pub(super) progress: &'a Arc<Progress>,
@@ -87,12 +86,9 @@ impl Ingest<'_> {
             Some(cut) => cut,
             None => cutter.await?,
         };
-        report.filtered.unreferenced_value += tally.unreferenced;
-        report.duplicates += duplicates;
-        report.digest_in = tally.digest;
+        report.add_selected(&tally, duplicates);
         report.written += fetched.records;
         report.digest_out.merge(&fetched.digest);
-        report.expected_scan = tally.expected_scan;
         Ok(ingested)
     }
 
@@ -117,16 +113,17 @@ impl Ingest<'_> {
         let (versions, fetched_until) = (self.versions, self.fetched_until);
         let (marks, needs_sha256) = (self.marks.clone(), self.needs_sha256);
         let work = move || -> Result<Cut, CutError> {
-            let mut cutter = Cutter::new(&shared.records, cut)?
+            let join = Join::new(&shared.records)?
                 .with_versions(versions)
                 .with_fetched(fetched_until)
                 .with_sha256(needs_sha256)
                 .with_marks(marks);
+            let mut cutter = Cutter { join, options: cut };
             let mut parts = Vec::new();
             loop {
                 let regions = shared.regions.lock().clone();
                 let batch = cutter.next_batch(&regions)?;
-                let (tally, duplicates) = cutter.tally();
+                let (tally, duplicates) = cutter.join.tally();
                 if let Some(batch) = &batch {
                     if let Ok((last_key, _)) = decode_prefix(&batch.last) {
                         parts.push(ExpectedPart {
@@ -141,11 +138,11 @@ impl Ingest<'_> {
                     return Ok(Cut {
                         tally,
                         duplicates,
-                        fetched: cutter.fetched(),
+                        fetched: cutter.join.fetched(),
                         ingested: Ingested {
                             parts,
-                            superseded: cutter.superseded(),
-                            marked: cutter.marked(),
+                            superseded: cutter.join.superseded(),
+                            marked: cutter.join.marked(),
                         },
                     });
                 }
@@ -217,10 +214,12 @@ impl Ingest<'_> {
         let (shared, cut) = (Arc::clone(shared), self.cut.clone());
         let (versions, fetched_until) = (self.versions, self.fetched_until);
         let work = move || -> Result<Vec<Batch>, CutError> {
-            let mut cutter = Cutter::again(&shared.records, cut, &batch)?
+            let join = batch
+                .join(&shared.records)?
                 .with_versions(versions)
                 .with_fetched(fetched_until)
                 .with_sha256(false);
+            let mut cutter = Cutter { join, options: cut };
             let mut batches = Vec::new();
             while let Some(batch) = cutter.next_batch(&table)? {
                 batches.push(batch);
@@ -238,7 +237,7 @@ impl Ingest<'_> {
 
 /// What the cutter counted.
 struct Cut {
-    tally: CutTally,
+    tally: Tally,
     duplicates: u64,
     fetched: FetchedRecords,
     ingested: Ingested,
@@ -250,7 +249,7 @@ pub(super) struct Ingested {
     /// Records that were left out because of newer versions.
     pub superseded: u64,
     /// What came before each mark, and everything.
-    pub marked: Vec<CutTally>,
+    pub marked: Vec<Tally>,
 }
 
 /// Files that the target took for one batch.

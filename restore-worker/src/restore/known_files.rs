@@ -23,7 +23,7 @@ use super::Report;
 use super::file_groups::FileGroup;
 use super::progress::Observer;
 use super::summarize::TableSummary;
-use crate::cut::CutTally;
+use crate::join::Tally;
 
 const HEAD: &[u8] = b"tikv-pitr files 2\n";
 const HEAD_1: &[u8] = b"tikv-pitr files 1\n";
@@ -305,11 +305,11 @@ impl KnownFiles {
     pub(super) fn add_all(
         &self,
         groups: &[FileGroup<'_>],
-        until: &[CutTally],
+        until: &[Tally],
         watched: &WatchedRecords,
         is_whole: impl Fn(&FileGroup<'_>) -> bool,
     ) {
-        let mut before = CutTally::default();
+        let mut before = Tally::default();
         for (group, until) in groups.iter().zip(until) {
             if is_whole(group) {
                 let content = Content {

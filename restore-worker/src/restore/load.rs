@@ -27,8 +27,8 @@ use super::known_files::{Content, KeyFilter, KnownFiles, WatchedRecords};
 use super::progress::Observer;
 use super::{Progress, Report, RestoreError, RestoreOptions, lost, target_ranges};
 use crate::base::Base;
-use crate::cut::SortedRecords;
 use crate::filter::{Filter, FilterError, Sink};
+use crate::join::SortedRecords;
 use crate::partition::{PartitionIndex, most_bytes_of_region};
 
 /// A partition with more groups of files than this is merged here if they are small.

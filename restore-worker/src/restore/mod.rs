@@ -17,6 +17,7 @@ mod known_files;
 mod ledger;
 mod load;
 mod old_versions;
+mod partition_read;
 mod partition_write;
 mod progress;
 mod report;
@@ -41,10 +42,11 @@ use pitr_storage::{SharedStorage, StorageError};
 
 use crate::base::Base;
 use crate::cut::CutError;
-pub use crate::cut::Versions;
+pub use crate::join::Versions;
 pub use crate::partition::Partition;
 pub use crate::partition::PartitionIndex;
 use crate::partition::{SnapshotBlocks, cut};
+use crate::reader::PartitionVisitor;
 use crate::rewrite::Rewrite;
 use crate::sst::SstFactory;
 use crate::target::{Target, TargetError};
@@ -55,7 +57,7 @@ pub use ledger::{Ledger, MemoryLedger, RestoredPartition};
 pub(crate) use load::Inputs;
 pub use progress::{ExpectedPart, Observer, Progress, Stage};
 pub use report::Report;
-use schedule::Schedule;
+use schedule::{Output, Schedule};
 use shares::Division;
 pub(crate) use shares::WAIT_FOR_MEMORY;
 pub use summarize::{TableSummary, summarize, summarize_table, unsummarized};
@@ -148,6 +150,9 @@ pub enum RestoreError {
     /// The target refused.
     #[error("the target refused: {0}")]
     Target(#[from] TargetError),
+    /// The visitor of a partition has returned this error.
+    #[error(transparent)]
+    Visitor(Box<dyn std::error::Error + Send + Sync>),
     /// The temporary directory cannot be used.
     #[error("temporary directory {path}: {source}; choose another one")]
     TempDir {
@@ -196,6 +201,7 @@ impl RestoreError {
             RestoreError::TempDir { .. }
             | RestoreError::TooLittleMemory { .. }
             | RestoreError::NotProven(_)
+            | RestoreError::Visitor(_)
             | RestoreError::Worker(_) => Class::Permanent,
         }
     }
@@ -339,7 +345,8 @@ impl SharedRestore<'_> {
         options: RestoreOptions,
         progress: Arc<Progress>,
     ) -> Result<Outcome, RestoreError> {
-        self.execute(target, options, progress, true).await
+        self.execute(Output::Target(target), options, progress, true)
+            .await
     }
 
     /// Like [`SharedRestore::run`], and faster, for callers that neither show nor store the scan digest of the report: see
@@ -350,12 +357,26 @@ impl SharedRestore<'_> {
         options: RestoreOptions,
         progress: Arc<Progress>,
     ) -> Result<Outcome, RestoreError> {
-        self.execute(target, options, progress, false).await
+        self.execute(Output::Target(target), options, progress, false)
+            .await
+    }
+
+    /// Passes each partition to `visitor` instead of a target, with the same checks. `needs_sha256` is false for callers that neither
+    /// show nor store the scan digest.
+    pub async fn read(
+        self,
+        visitor: PartitionVisitor,
+        options: RestoreOptions,
+        progress: Arc<Progress>,
+        needs_sha256: bool,
+    ) -> Result<Outcome, RestoreError> {
+        self.execute(Output::Visitor(&visitor), options, progress, needs_sha256)
+            .await
     }
 
     async fn execute(
         self,
-        target: &dyn Target,
+        output: Output<'_>,
         options: RestoreOptions,
         progress: Arc<Progress>,
         needs_sha256: bool,
@@ -389,8 +410,10 @@ impl SharedRestore<'_> {
         };
         progress.divide(partitions.partitions());
         room::check(dir.path(), partitions.most_bytes(division.shares), &options)?;
-        let is_fetched = match self.base {
-            Some(base) if needs_sha256 && options.rewrite.is_identity() => {
+        let is_fetched = match (self.base, output) {
+            (Some(base), Output::Target(target))
+                if needs_sha256 && options.rewrite.is_identity() =>
+            {
                 target.can_fetch(base).await
             }
             _ => false,
@@ -403,7 +426,7 @@ impl SharedRestore<'_> {
             versions: self.versions,
             needs_sha256,
             ledger: self.ledger,
-            target,
+            output,
             options: &options,
             progress: &progress,
             checking: tokio::sync::Mutex::default(),

@@ -1,9 +1,11 @@
 //! Writes one partition into the target: the records that were read for it, and the files of the snapshot that the target fetches by
 //! itself.
 
+use std::ops::Deref;
 use std::path::Path;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use futures::try_join;
 use pitr_budget::Reservation;
 use pitr_format::Ts;
@@ -22,11 +24,36 @@ use super::progress::ExpectedPart;
 use super::schedule::Schedule;
 use super::{RestoreError, lost};
 use crate::base::Base;
-use crate::cut::{CutOptions, CutTally, SortedRecords};
+use crate::cut::CutOptions;
 use crate::cut_points::cut_points;
+use crate::join::{SortedRecords, Tally};
 use crate::regions::RegionTable;
+use crate::target::Target;
 
-impl Schedule<'_> {
+/// A schedule whose output is a target.
+#[derive(Clone, Copy)]
+pub(super) struct PartitionWriter<'a> {
+    pub schedule: &'a Schedule<'a>,
+    pub target: &'a dyn Target,
+}
+
+impl<'a> Deref for PartitionWriter<'a> {
+    type Target = Schedule<'a>;
+
+    fn deref(&self) -> &Schedule<'a> {
+        self.schedule
+    }
+}
+
+impl PartitionWriter<'_> {
+    /// Announces the first key of each partition to the target.
+    pub async fn prepare(&self) -> Result<(), RestoreError> {
+        let ranges = (0..self.partitions.len()).flat_map(|partition| self.target_ranges(partition));
+        let mut starts: Vec<Bytes> = ranges.map(|range| range.start).collect();
+        starts.dedup();
+        Ok(self.target.prepare(&starts).await?)
+    }
+
     /// Has the target check the files of a partition that were not read here, before anything is written.
     pub async fn prefetch(&self, loaded: &Loaded) -> Result<(), RestoreError> {
         let Some(snapshot) = self.inputs.base.filter(|_| loaded.is_unread) else {
@@ -200,7 +227,7 @@ impl Schedule<'_> {
 
 /// What readers must see up to the end of each group but the last. `known`: what the groups hold besides the records that were read, and
 /// `marked` what these were up to there.
-fn parts_of(groups: &[FileGroup<'_>], known: &[Content], marked: &[CutTally]) -> Vec<ExpectedPart> {
+fn parts_of(groups: &[FileGroup<'_>], known: &[Content], marked: &[Tally]) -> Vec<ExpectedPart> {
     let mut before = ScanDigest::default();
     let next = groups.iter().skip(1);
     let parts = next

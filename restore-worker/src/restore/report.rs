@@ -7,6 +7,7 @@ use pitr_format::Ts;
 use pitr_format::digest::{RecordDigest, ScanDigest};
 
 use crate::filter::Filtered;
+use crate::join::Tally;
 
 /// The outcome of a restore. `Display` prints it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -54,6 +55,14 @@ impl Report {
             restored: plan.restored,
             ..Report::default()
         }
+    }
+
+    /// Records the result of the join of a partition.
+    pub(super) fn add_selected(&mut self, tally: &Tally, duplicates: u64) {
+        self.filtered.unreferenced_value += tally.unreferenced;
+        self.duplicates += duplicates;
+        self.digest_in = tally.digest;
+        self.expected_scan = tally.expected_scan;
     }
 
     /// Adds what was done to other records of the same restore.

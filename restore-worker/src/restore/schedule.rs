@@ -4,7 +4,6 @@ use std::path::Path;
 use std::pin::pin;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use futures::future::{FusedFuture, try_join_all};
 use futures::stream::{FuturesOrdered, FuturesUnordered};
 use futures::{FutureExt, StreamExt};
@@ -15,14 +14,25 @@ use tokio::sync::mpsc;
 
 use super::known_files::KnownFiles;
 use super::ledger::{Ledger, RestoredPartition};
-use super::load::Loader;
+use super::load::{Loaded, Loader};
+use super::partition_write::PartitionWriter;
 use super::progress::ExpectedPart;
 use super::{
     Inputs, Outcome, Progress, Report, RestoreError, RestoreOptions, Stage, target_ranges,
 };
-use crate::cut::Versions;
+use crate::join::Versions;
 use crate::partition::PartitionIndex;
+use crate::reader::PartitionVisitor;
 use crate::target::Target;
+
+/// Where the records of each partition go.
+#[derive(Clone, Copy)]
+pub(super) enum Output<'a> {
+    /// Into SST files, which this target ingests.
+    Target(&'a dyn Target),
+    /// To this function, without any SST file.
+    Visitor(&'a PartitionVisitor),
+}
 
 /// A restore whose partitions are known.
 pub(super) struct Schedule<'a> {
@@ -36,7 +46,7 @@ pub(super) struct Schedule<'a> {
     /// Whether the scan digest of the report needs its SHA-256.
     pub needs_sha256: bool,
     pub ledger: &'a dyn Ledger,
-    pub target: &'a dyn Target,
+    pub output: Output<'a>,
     pub options: &'a RestoreOptions,
     pub progress: &'a Arc<Progress>,
     /// Lets one file at a time be downloaded because the target has refused it.
@@ -66,9 +76,13 @@ impl Schedule<'_> {
             self.known_files,
             self.region_bytes,
         );
+        let fetches = match self.output {
+            Output::Target(target) => target.parallelism(),
+            Output::Visitor(_) => 0,
+        };
         // A partition outlasts its share while the target fetches its files and the ledger verifies it. The limit keeps writing from
         // running ahead of that.
-        let max_in_progress = 2 * shares.len() + self.target.parallelism();
+        let max_in_progress = 2 * shares.len() + fetches;
         let (free_shares, mut freed) = mpsc::unbounded_channel();
         // Shares that become free while the ledger is asked are for the next request.
         let mut offered = std::mem::take(&mut shares);
@@ -88,15 +102,14 @@ impl Schedule<'_> {
             }
             // What has room in memory is read and proven before the first byte is written: damage then leaves the target empty.
             if !is_writing && loading.is_empty() && !loaded.is_empty() {
-                self.prepare_target().await?;
-                try_join_all(loaded.iter().map(|loaded| self.prefetch(loaded))).await?;
+                self.prepare_output(&loaded).await?;
                 is_writing = true;
             }
             if is_writing {
                 writing.extend(
                     loaded
                         .drain(..)
-                        .map(|loaded| self.write(loaded, &free_shares)),
+                        .map(|loaded| self.deliver(loaded, &free_shares)),
                 );
             }
             tokio::select! {
@@ -126,12 +139,32 @@ impl Schedule<'_> {
         Ok(())
     }
 
-    async fn prepare_target(&self) -> Result<(), RestoreError> {
+    async fn prepare_output(&self, first: &[Loaded]) -> Result<(), RestoreError> {
         self.progress.enter(Stage::Ingesting);
-        let ranges = (0..self.partitions.len()).flat_map(|partition| self.target_ranges(partition));
-        let mut starts: Vec<Bytes> = ranges.map(|range| range.start).collect();
-        starts.dedup();
-        Ok(self.target.prepare(&starts).await?)
+        if let Output::Target(target) = self.output {
+            let writer = self.writer(target);
+            writer.prepare().await?;
+            try_join_all(first.iter().map(|loaded| writer.prefetch(loaded))).await?;
+        }
+        Ok(())
+    }
+
+    async fn deliver(
+        &self,
+        loaded: Loaded,
+        free_shares: &mpsc::UnboundedSender<Reservation>,
+    ) -> Result<RestoredPartition, RestoreError> {
+        match self.output {
+            Output::Target(target) => self.writer(target).write(loaded, free_shares).await,
+            Output::Visitor(visitor) => self.read(loaded, visitor, free_shares).await,
+        }
+    }
+
+    fn writer<'w>(&'w self, target: &'w dyn Target) -> PartitionWriter<'w> {
+        PartitionWriter {
+            schedule: self,
+            target,
+        }
     }
 
     /// The keys of the target to which the records of a partition go.

@@ -10,8 +10,9 @@ use pitr_budget::MemoryBudget;
 use pitr_env::SystemRandom;
 use pitr_format::write_cf::WriteRecord;
 use pitr_format::{Cf, Class, EncodedKey, EncodedRange, Ts};
-use pitr_restore_worker::cut::{Batch, CutError, CutOptions, Cutter, SortedRecords};
+use pitr_restore_worker::cut::{Batch, CutError, CutOptions, Cutter};
 use pitr_restore_worker::engine::{Engine, EngineCf};
+use pitr_restore_worker::join::{Join, SortedRecords};
 use pitr_restore_worker::regions::RegionTable;
 use pitr_restore_worker::sst::SstFile;
 use pitr_restore_worker::target::TargetRegion;
@@ -127,6 +128,11 @@ fn options(dir: &Path, engine: &MemoryEngine, sst_bytes: u64, batch_bytes: u64) 
     }
 }
 
+fn cutter_of(records: &SortedRecords, options: CutOptions) -> Cutter<'_> {
+    let join = Join::new(records).unwrap();
+    Cutter { join, options }
+}
+
 fn cut_all(cutter: &mut Cutter<'_>, regions: &RegionTable) -> Vec<Batch> {
     let mut batches = Vec::new();
     while let Some(batch) = cutter.next_batch(regions).unwrap() {
@@ -153,9 +159,9 @@ proptest! {
         let records = sorted(&keys, dir.path(), if spills { 1 } else { 1 << 20 });
         let regions = table(&splits);
         let mut cutter =
-            Cutter::new(&records, options(dir.path(), &engine, sst_bytes, batch_bytes)).unwrap();
+            cutter_of(&records, options(dir.path(), &engine, sst_bytes, batch_bytes));
         let batches = cut_all(&mut cutter, &regions);
-        let (tally, duplicates) = cutter.tally();
+        let (tally, duplicates) = cutter.join.tally();
         let long = keys.values().flat_map(|v| v.values()).filter(|long| **long).count();
         let versions = keys.values().map(BTreeMap::len).sum::<usize>();
         assert_eq!(tally.records as usize, versions + long);
@@ -185,11 +191,11 @@ proptest! {
         let (dir, engine) = (tempfile::tempdir().unwrap(), MemoryEngine::default());
         let records = sorted(&keys, dir.path(), if spills { 1 } else { 1 << 20 });
         let options = |engine: &MemoryEngine| options(dir.path(), engine, 300, batch_bytes);
-        let mut cutter = Cutter::new(&records, options(&engine)).unwrap();
+        let mut cutter = cutter_of(&records, options(&engine));
         for batch in cut_all(&mut cutter, &table(&before)) {
             let mut wanted = content(&engine, &batch.ssts);
             let (fresh, regions) = (MemoryEngine::default(), table(&after));
-            let mut again = Cutter::again(&records, options(&fresh), &batch).unwrap();
+            let mut again = Cutter { join: batch.join(&records).unwrap(), options: options(&fresh) };
             let mut found = Vec::new();
             for part in cut_all(&mut again, &regions) {
                 for (_, key, _) in content(&fresh, &part.ssts) {
@@ -227,7 +233,7 @@ fn failure(fill: impl FnOnce(&mut Sorter, &mut Sorter), regions: &RegionTable) -
         default: default.finish().unwrap(),
         write: write.finish().unwrap(),
     };
-    let mut cutter = Cutter::new(&records, options(dir.path(), &engine, 100, 100)).unwrap();
+    let mut cutter = cutter_of(&records, options(dir.path(), &engine, 100, 100));
     loop {
         match cutter.next_batch(regions) {
             Ok(Some(_)) => {}

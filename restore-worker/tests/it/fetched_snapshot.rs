@@ -10,9 +10,10 @@ use pitr_env::SystemRandom;
 use pitr_format::key::DATA_PREFIX;
 use pitr_format::write_cf::WriteRecord;
 use pitr_format::{EncodedKey, EncodedRange, Ts};
-use pitr_restore_worker::cut::{CutOptions, Cutter, SortedRecords, Versions};
+use pitr_restore_worker::cut::{CutOptions, Cutter};
 use pitr_restore_worker::digest::scan_digest;
 use pitr_restore_worker::engine::{Engine, EngineCf, EngineOp};
+use pitr_restore_worker::join::{Join, SortedRecords, Versions};
 use pitr_restore_worker::regions::RegionTable;
 use pitr_restore_worker::target::TargetRegion;
 use proptest::prelude::*;
@@ -119,8 +120,9 @@ proptest! {
         let whole = TargetRegion { range: EncodedRange::ALL, handle: Arc::new(()) };
         regions.replace(&EncodedRange::ALL, vec![whole]).unwrap();
         let versions = if newest_only { Versions::Newest } else { Versions::All };
-        let mut cutter = Cutter::new(&sorted, options).unwrap();
-        cutter = cutter.with_versions(versions).with_fetched(Ts::new(SNAPSHOT));
+        let join = Join::new(&sorted).unwrap();
+        let join = join.with_versions(versions).with_fetched(Ts::new(SNAPSHOT));
+        let mut cutter = Cutter { join, options };
         let before = engine.records().len();
         let mut written = 0;
         while let Some(batch) = cutter.next_batch(&regions).unwrap() {
@@ -133,9 +135,9 @@ proptest! {
         let end = 1_000;
         let seen: BTreeMap<_, _> = engine.visible(end).into_iter().collect();
         assert_eq!(seen, visible(&history, end));
-        let (tally, _) = cutter.tally();
+        let (tally, _) = cutter.join.tally();
         assert_eq!(tally.expected_scan, scan_digest(&engine, Ts::new(end)).unwrap());
-        assert_eq!(written + cutter.fetched().records, tally.records);
+        assert_eq!(written + cutter.join.fetched().records, tally.records);
         assert_eq!(engine.records().len(), before + written as usize, "nothing is written twice");
         if versions == Versions::All {
             for at in SNAPSHOT..100 {

@@ -3,23 +3,27 @@
 //! by byte, and nothing else.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use pitr_format::write_cf::{WriteRecord, WriteType};
 use pitr_format::{Cf, EncodedKey, EncodedRange, KvRecord, OpKind, Ts};
 use pitr_restore_worker::engine::EngineCf;
+use pitr_restore_worker::reader::PartitionVisitor;
 use pitr_restore_worker::restore::{KnownFiles, MemoryLedger, Outcome, SharedRestore, Versions};
 use pitr_restore_worker::rewrite::Rewrite;
+use pitr_restore_worker::sst::{SstBuilder, SstError, SstFactory};
 use pitr_restore_worker::target::EngineTarget;
-use pitr_restore_worker::{Env, Report, RestoreOptions, Window, restore};
+use pitr_restore_worker::{Env, Report, RestoreError, RestoreOptions, Window, restore};
 use proptest::prelude::*;
 
 use super::golden::Pairs;
 use super::memory_engine::MemoryEngine;
 use super::sorted::{damage, sort_all};
 use super::synthetic::plan;
-use super::synthetic::{Synthetic, record};
+use super::synthetic::{Synthetic, long, record, short};
 
 /// What one transaction did to one key.
 #[derive(Clone, Debug)]
@@ -332,6 +336,76 @@ async fn newest(archive: &Synthetic, window: &Window, bounds: &Bounds) -> (Memor
     (engine, outcome)
 }
 
+/// Reads a window without a target. Returns the keys that have a value, and the result.
+async fn read(
+    archive: &Synthetic,
+    window: &Window,
+    bounds: &Bounds,
+    versions: Versions,
+) -> Result<(Pairs, Outcome), RestoreError> {
+    let plan = plan(&archive.open().await, window).await.unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let mut options = RestoreOptions::new(dir.path(), Arc::new(NoFiles), Env::default());
+    options.sort_memory = bounds.sort_memory;
+    let found = Arc::new(Mutex::new(Pairs::new()));
+    let pairs = found.clone();
+    let visitor: PartitionVisitor = Arc::new(move |reader| {
+        let mut previous = None;
+        while let Some(version) = reader.next_version() {
+            let key = version.key.to_vec();
+            assert!(
+                previous.replace(key.clone()).as_ref() < Some(&key),
+                "the keys ascend"
+            );
+            if let Some(value) = version.value {
+                assert_eq!(pairs.lock().insert(key, value.to_vec()), None);
+            }
+        }
+        Ok(())
+    });
+    let restore = SharedRestore {
+        region_bytes: bounds.batch_bytes,
+        base: None,
+        plan: &plan,
+        storage: archive.storage.clone(),
+        versions,
+        ledger: &MemoryLedger::default(),
+        index: None,
+        known_files: &KnownFiles::default(),
+    };
+    let outcome = restore.read(visitor, options, Arc::default(), true).await?;
+    let pairs = found.lock().clone();
+    Ok((pairs, outcome))
+}
+
+#[tokio::test]
+async fn a_missing_value_fails_a_reader_that_has_already_seen_other_keys() {
+    let mut archive = Synthetic::new(10).await;
+    let records = [short(b"a", 20, 25, "value"), long(b"b", 30, 40)];
+    archive.flush_with(&records, |_| ()).await;
+    let bounds = Bounds {
+        sort_memory: 64 << 20,
+        sst_bytes: 1 << 20,
+        batch_bytes: 1 << 20,
+        splits: Vec::new(),
+    };
+    let result = read(&archive, &window(10, 50, vec![]), &bounds, Versions::Newest).await;
+    let error = result.unwrap_err();
+    assert!(
+        matches!(&error, RestoreError::Cut(cause) if cause.is_damage()),
+        "{error}"
+    );
+}
+
+/// Shows that a reader writes no SST file.
+struct NoFiles;
+
+impl SstFactory for NoFiles {
+    fn create(&self, path: &Path) -> Result<Box<dyn SstBuilder + '_>, SstError> {
+        panic!("{} was created", path.display());
+    }
+}
+
 async fn restored(
     archive: &Synthetic,
     window: &Window,
@@ -432,6 +506,28 @@ proptest! {
             assert_eq!(engine_records.len(), written);
             let writes = engine_records.keys().filter(|(cf, _)| *cf == EngineCf::Write);
             assert_eq!(writes.count(), visible.len());
+        });
+    }
+
+    #[test]
+    fn a_reader_sees_the_committed_state_and_the_same_digests_as_a_restore(
+        story in story(),
+        bounds in bounds(),
+        to in 0u64..700,
+    ) {
+        run(async {
+            let archive = story.archive().await;
+            let to = (BEGIN + to) * 100;
+            let window = window(BEGIN, to, vec![]);
+            let (_, all) = restored(&archive, &window, &bounds, &Rename::default()).await;
+            let (_, newest) = newest(&archive, &window, &bounds).await;
+            for (versions, restored) in [(Versions::All, all), (Versions::Newest, newest.report)] {
+                let (pairs, outcome) = read(&archive, &window, &bounds, versions).await.unwrap();
+                assert_eq!(pairs, story.visible(BEGIN, to));
+                assert_eq!(outcome.report.expected_scan, restored.expected_scan);
+                assert_eq!(outcome.report.digest_out, restored.digest_out);
+                assert_eq!(outcome.report.written_bytes, restored.written_bytes);
+            }
         });
     }
 

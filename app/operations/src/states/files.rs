@@ -3,6 +3,7 @@
 //! The log between two states is gone, so their content is compared, in a first pass that uploads nothing. Equal values are not enough: a
 //! file of a later state may have them under commit timestamps that a reader of this one does not see.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -16,6 +17,7 @@ use pitr_format::digest::{RecordDigest, ScanDigest};
 use pitr_format::object_name::snapshot_file;
 use pitr_proto::backup::File;
 use pitr_restore_worker::Progress;
+use pitr_restore_worker::reader::PartitionReader;
 use pitr_restore_worker::restore::{KnownFiles, RestoreOptions, unsummarized};
 use pitr_restore_worker::sst::SstFile;
 use pitr_restore_worker::sst::rocks::RocksSstFactory;
@@ -61,17 +63,23 @@ pub(super) async fn write(
 ) -> Result<StateFiles, Failure> {
     let options = plan.worker_options(temp_dir.to_owned());
     let groups = Group::of(other.files);
-    let comparison = Comparison {
-        bounds: Bounds::of(&groups),
+    let comparison = Arc::new(Comparison {
         records: Mutex::new(vec![RecordDigest::default(); groups.len()]),
         groups,
+    });
+    let add_partition = {
+        let comparison = comparison.clone();
+        move |reader: &mut PartitionReader<'_>| {
+            comparison.add(reader);
+            Ok(())
+        }
     };
     let writing = Writing {
         needs_scan_digest: false,
         ..Writing::default()
     };
     // Also without files to share: it yields the size, and `plan` observes the volumes only through a progress of its own.
-    let comparing = plan.write_to(&comparison, writing, options.clone(), Arc::default());
+    let comparing = plan.read(add_partition, writing, options.clone(), Arc::default());
     let data_bytes = comparing.await?.report.written_bytes;
     let (shared, mut shown) = comparison.unchanged(other.contents);
 
@@ -127,6 +135,7 @@ pub(super) async fn write(
 }
 
 /// The files of one range of keys, one for each column family.
+#[derive(Clone)]
 struct Group {
     keys: EncodedRange,
     files: Vec<File>,
@@ -145,9 +154,8 @@ impl Group {
         groups.into_iter().filter_map(group).collect()
     }
 
-    /// The position of the group that a batch belongs to. No batch crosses the bounds of a group.
-    fn find(groups: &[Group], batch: &[SstFile]) -> Option<usize> {
-        let key = &batch.first()?.first;
+    /// Returns the position of the group that has an encoded key.
+    fn find(groups: &[Group], key: &[u8]) -> Option<usize> {
         let after = groups.partition_point(|group| group.keys.begins_by(key));
         let position = after.checked_sub(1)?;
         groups[position].keys.contains(key).then_some(position)
@@ -180,46 +188,41 @@ impl Bounds {
     }
 }
 
-/// The target of the first pass. It adds up the records that lie within each group of the other state.
+/// The first pass, which adds up the records that lie within each group of the other state.
 struct Comparison {
-    bounds: Bounds,
     groups: Vec<Group>,
     records: Mutex<Vec<RecordDigest>>,
 }
 
 impl Comparison {
+    fn add(&self, reader: &mut PartitionReader<'_>) {
+        let mut sums = BTreeMap::<_, RecordDigest>::new();
+        while let Some(version) = reader.next_version() {
+            if let Some(position) = Group::find(&self.groups, version.encoded_key) {
+                sums.entry(position).or_default().merge(&version.records);
+            }
+        }
+        let mut records = self.records.lock();
+        for (position, sum) in sums {
+            records[position].merge(&sum);
+        }
+    }
+
     /// Returns the groups that have exactly those records, and what a reader sees in them.
-    fn unchanged(self, contents: &KnownFiles) -> (Vec<Group>, ScanDigest) {
+    fn unchanged(&self, contents: &KnownFiles) -> (Vec<Group>, ScanDigest) {
         let (mut unchanged, mut shown) = (Vec::new(), ScanDigest::default());
-        for (group, records) in self.groups.into_iter().zip(self.records.into_inner()) {
+        for (group, records) in self.groups.iter().zip(self.records.lock().iter()) {
             let Some(visible) = contents.visible(&group.files) else {
                 continue;
             };
             let needed = KnownFiles::default();
-            needed.add_written(&group.files, records, visible);
+            needed.add_written(&group.files, *records, visible);
             if !needed.is_empty() && !needed.contradicts(contents) {
                 shown.merge(&visible);
-                unchanged.push(group);
+                unchanged.push(group.clone());
             }
         }
         (unchanged, shown)
-    }
-}
-
-#[async_trait]
-impl Target for Comparison {
-    async fn regions(&self, range: &EncodedRange) -> Result<Vec<TargetRegion>, TargetError> {
-        Ok(self.bounds.divide(range))
-    }
-
-    async fn ingest(&self, _: &TargetRegion, ssts: &[SstFile]) -> Result<(), TargetError> {
-        if let Some(position) = Group::find(&self.groups, ssts) {
-            let mut records = self.records.lock();
-            for sst in ssts {
-                records[position].merge(&sst.digest);
-            }
-        }
-        Ok(())
     }
 }
 
@@ -237,7 +240,11 @@ impl Target for NewFiles {
     }
 
     async fn ingest(&self, region: &TargetRegion, ssts: &[SstFile]) -> Result<(), TargetError> {
-        match Group::find(&self.shared, ssts) {
+        // No batch crosses the bounds of a group.
+        match ssts
+            .first()
+            .and_then(|sst| Group::find(&self.shared, &sst.first))
+        {
             Some(_) => Ok(()),
             None => self.folder.ingest(region, ssts).await,
         }

@@ -17,7 +17,6 @@ use pitr_foundation::time;
 use pitr_restore_worker::restore::UnchangedFiles;
 use pitr_restore_worker::restore::{MIN_MEMORY, Versions};
 use pitr_timeline::KeySelection;
-use pitr_timeline::no_target::NoTarget;
 use pitr_timeline::{Begin, CheckedState, LogSource, Policy, Timeline, When, Writing};
 use serde::{Deserialize, Serialize};
 
@@ -65,9 +64,7 @@ pub async fn digest(state: &CheckedState, temp_dir: &Path) -> Result<ScanDigest,
         ..Writing::default()
     };
     let options = state.worker_options(temp_dir.to_owned());
-    let outcome = state
-        .write_to(&NoTarget, writing, options, Arc::default())
-        .await?;
+    let outcome = state.check_records(writing, options).await?;
     Ok(outcome.report.expected_scan)
 }
 

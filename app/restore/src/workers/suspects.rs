@@ -1,7 +1,5 @@
 //! Reads the partitions in which a worker has found a problem, so that the command fails before it writes any other.
 
-use std::sync::Arc;
-
 use async_trait::async_trait;
 use parking_lot::Mutex;
 use pitr_failure::{Code, Failure};
@@ -9,7 +7,6 @@ use pitr_format::Class;
 use pitr_restore_worker::RestoreOptions;
 use pitr_restore_worker::restore::{Ledger, Partition, RestoredPartition};
 use pitr_restore_worker::target::TargetError;
-use pitr_timeline::no_target::NoTarget;
 use pitr_timeline::{CheckedState, Writing};
 
 /// A ledger of only these partitions.
@@ -32,7 +29,7 @@ impl Suspects {
             is_durable: false,
             ..writing
         };
-        match Box::pin(plan.write_to(&NoTarget, writing, options, Arc::default())).await {
+        match Box::pin(plan.check_records(writing, options)).await {
             Err(failure) if matches!(failure.code, Code::ArchiveDamaged | Code::VolumeReplaced) => {
                 Err(failure)
             }

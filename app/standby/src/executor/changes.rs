@@ -10,7 +10,6 @@ use pitr_format::{Class, EncodedRange, Ts};
 use pitr_restore_worker::sst::{SstFile, visit_newest_versions};
 use pitr_restore_worker::target::{Target, TargetError, TargetRegion};
 use pitr_timeline::CheckedState;
-use pitr_timeline::no_target::NoTarget;
 use tokio::sync::mpsc;
 
 use super::writer::{Chunks, Writer, commit_after, start_before};
@@ -43,7 +42,7 @@ pub(super) async fn write(
         hidden_until,
         failure: Mutex::default(),
     };
-    let result = super::read(writer.standby, changes, &target).await;
+    let result = super::write_to(writer.standby, changes, &target).await;
     result.map_err(|failure| target.failure.into_inner().unwrap_or(failure))
 }
 
@@ -93,7 +92,7 @@ impl Target for StepTarget<'_> {
     async fn regions(&self, range: &EncodedRange) -> Result<Vec<TargetRegion>, TargetError> {
         match self.files {
             Some(files) => files.regions(range).await,
-            None => NoTarget.regions(range).await,
+            None => Ok(vec![TargetRegion::whole()]),
         }
     }
 

@@ -12,9 +12,9 @@ use pitr_archive::lineage::{self, evidence};
 use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
 use pitr_foundation::time;
+use pitr_restore_worker::RestoreOptions;
 use pitr_restore_worker::restore::Versions;
 use pitr_restore_worker::target::Target;
-use pitr_timeline::no_target::NoTarget;
 use pitr_timeline::{CheckedState, Timeline, Writing};
 use tokio::time::Instant;
 
@@ -137,7 +137,7 @@ impl<'a> Executor<'a> {
                 "the standby was reloaded"
             );
         } else {
-            read(self.standby, wanted, &NoTarget).await?;
+            check_records(self.standby, wanted).await?;
         }
         self.has_scanned = true;
         let compared = self.compared_now(cursor.keys, cursor.busy_ms).await?;
@@ -183,7 +183,7 @@ impl<'a> Executor<'a> {
             let result = changes::write(&writer, changes, hidden_until).await;
             writer.finish(result).await
         } else {
-            read(self.standby, changes, &NoTarget).await.map(|()| 0)
+            check_records(self.standby, changes).await.map(|()| 0)
         };
         self.keys_written += match result {
             Err(failure) if failure.code == Code::VolumeReplaced => {
@@ -260,25 +260,41 @@ impl<'a> Executor<'a> {
     }
 }
 
-/// Reads all versions of a state, including deletions.
-pub(crate) async fn read(
+/// Writes all versions of a state, including deletions.
+async fn write_to(
     standby: &Standby,
     state: &CheckedState,
     target: &dyn Target,
 ) -> Result<(), Failure> {
-    if state.is_empty() {
-        return Ok(());
+    if !state.is_empty() {
+        let options = options_of(standby, state);
+        Box::pin(state.write_to(target, all_versions(), options, Arc::default())).await?;
     }
-    let mut options = state.worker_options(standby.temp_dir.clone());
-    (options.attempts, options.sst) = (ATTEMPTS, standby.tables.writer.clone());
-    let writing = Writing {
+    Ok(())
+}
+
+/// Reads all versions of a state, and writes nothing.
+pub(crate) async fn check_records(standby: &Standby, state: &CheckedState) -> Result<(), Failure> {
+    if !state.is_empty() {
+        Box::pin(state.check_records(all_versions(), options_of(standby, state))).await?;
+    }
+    Ok(())
+}
+
+fn options_of(standby: &Standby, state: &CheckedState) -> RestoreOptions {
+    RestoreOptions {
+        attempts: ATTEMPTS,
+        sst: standby.tables.writer.clone(),
+        ..state.worker_options(standby.temp_dir.clone())
+    }
+}
+
+fn all_versions() -> Writing<'static> {
+    Writing {
         versions: Versions::All,
         needs_scan_digest: false,
         ..Writing::default()
-    };
-    Box::pin(state.write_to(target, writing, options, Arc::default()))
-        .await
-        .map(drop)
+    }
 }
 
 /// Returns the position after a state was written completely.

@@ -3,7 +3,6 @@
 use pitr_failure::Failure;
 use pitr_format::Ts;
 use pitr_foundation::time;
-use pitr_timeline::no_target::NoTarget;
 use pitr_timeline::{Begin, Timeline};
 
 use super::reach::Obstacle;
@@ -105,8 +104,7 @@ impl Promoter<'_> {
                 && !state.is_snapshot_in_doubt()
             {
                 if reads_records && !volumes.is_empty() {
-                    if Obstacle::of(executor::read(self.standby, &state, &NoTarget).await)?
-                        .is_some()
+                    if Obstacle::of(executor::check_records(self.standby, &state).await)?.is_some()
                     {
                         continue;
                     }

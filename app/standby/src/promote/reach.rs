@@ -3,7 +3,6 @@
 use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
 use pitr_format::sorted_part::SortedPartName;
-use pitr_timeline::no_target::NoTarget;
 use pitr_timeline::{Begin, Timeline, When};
 
 use super::Promoter;
@@ -224,7 +223,7 @@ impl Promoter<'_> {
                 Next::Do(Action::Changes(step)) => {
                     let mut after = volumes.clone();
                     if let Some(after) = &mut after
-                        && (Obstacle::of(executor::read(self.standby, &step, &NoTarget).await)?
+                        && (Obstacle::of(executor::check_records(self.standby, &step).await)?
                             .is_some()
                             || executor::track_volumes(after, &step).is_some())
                     {

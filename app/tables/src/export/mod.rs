@@ -1,15 +1,15 @@
 //! Exports tables at one point in time, as SQL or CSV in the layout of Dumpling.
 //!
-//! A restore of the rows' key ranges delivers sorted batches, and each batch becomes one data file for each table in it. So batches are
-//! decoded in parallel and written once. The files get their numbers at the end, when their order is known.
+//! Each partition of the rows' key ranges is read in the order of its keys, and becomes data files for each table in it. So partitions
+//! are decoded in parallel and written once. The files get their numbers at the end, when their order is known.
 
 mod data_file;
 mod file_names;
 mod load_script;
 mod renaming;
+mod rows;
 mod schema_files;
 mod staging;
-mod target;
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -204,7 +204,7 @@ pub async fn run(
     let mut data_files = Vec::new();
     data_files.resize_with(layouts.len(), Vec::new);
     if let Some(state) = &state {
-        let writing = target::write(state, layouts, staging.path(), &request.temp_dir, progress);
+        let writing = rows::write(state, layouts, staging.path(), &request.temp_dir, progress);
         for (table, file) in Box::pin(writing).await? {
             data_files[table].push(file);
         }

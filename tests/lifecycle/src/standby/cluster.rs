@@ -23,7 +23,6 @@ use pitr_standby::cluster::{
     Change, Counters, Health, Import, LateRequests, Lease, LoadOptions, Loaded, Pages, Reader,
     StandbyCluster,
 };
-use pitr_timeline::no_target::NoTarget;
 use pitr_timeline::{LogSource, Purpose, Timeline, When, Writing};
 use tokio::sync::Notify;
 
@@ -457,8 +456,8 @@ impl Lease for ModelCluster {
 
 #[async_trait]
 impl Target for ModelCluster {
-    async fn regions(&self, range: &EncodedRange) -> Result<Vec<TargetRegion>, TargetError> {
-        NoTarget.regions(range).await
+    async fn regions(&self, _: &EncodedRange) -> Result<Vec<TargetRegion>, TargetError> {
+        Ok(vec![TargetRegion::whole()])
     }
 
     async fn ingest(&self, _: &TargetRegion, ssts: &[SstFile]) -> Result<(), TargetError> {

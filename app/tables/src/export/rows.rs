@@ -1,29 +1,21 @@
-//! The target of the restore that reads the rows: it turns each sorted batch into data files.
+//! Reads the rows of a state, and writes them to data files.
 
 use std::collections::HashMap;
-use std::num::NonZero;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::thread::available_parallelism;
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use parking_lot::Mutex;
-use pitr_archive::scratch::Scratch;
 use pitr_failure::{Code, Failure};
-use pitr_format::digest::QuickDigest;
-use pitr_format::{Class, EncodedRange};
-use pitr_restore_worker::sst::{SstFile, Tables, visit_newest};
-use pitr_restore_worker::target::{Target, TargetError, TargetRegion};
-use pitr_restore_worker::{Env, Progress, RestoreOptions};
+use pitr_restore_worker::Progress;
+use pitr_restore_worker::reader::PartitionReader;
 use pitr_rows::keys::split_row_key;
 use pitr_timeline::{CheckedState, Writing};
-use tokio::sync::Semaphore;
 
 use super::data_file::{DataFile, Layout, Writer};
 
-/// The stored size of the rows in a data file, and of a partition. A restore makes partitions of this size on any number of processors,
+/// The stored size of the rows in a data file, and of a partition. Partitions have this size on any number of processors,
 /// so the files do not depend on that number.
 const BATCH_BYTES: u64 = 16 << 20;
 
@@ -35,48 +27,28 @@ pub(super) async fn write(
     temp_dir: &Path,
     progress: Arc<Progress>,
 ) -> Result<Vec<(usize, DataFile)>, Failure> {
-    let processors = available_parallelism().map_or(1, NonZero::get);
-    let options = RestoreOptions {
-        // These files are read once and at once, so they are not compressed.
-        sst: Tables::portable().writer,
-        batch_bytes: BATCH_BYTES,
-        ingests: processors,
-        ..state.worker_options(temp_dir.to_owned())
+    let files = Arc::new(Files::new(layouts, dir));
+    let write_partition = {
+        let files = files.clone();
+        move |reader: &mut PartitionReader<'_>| files.write(reader)
     };
-    let scratch = Scratch::open(temp_dir, state.env.random.as_ref())
-        .map_err(|error| Failure::of_path(Code::BadTempDir, temp_dir, error))?;
-    let partitioning = Writing {
+    let writing = Writing {
         region_bytes: Some(BATCH_BYTES),
         needs_scan_digest: false,
         ..Writing::default()
     };
-    let index = state.index(partitioning, &options, scratch.path()).await?;
-    let writing = Writing {
-        index: Some(&index),
-        // The target has no regions to divide, which saves a pass over each large partition.
-        region_bytes: Some(u64::MAX),
-        ..partitioning
-    };
+    let options = state.worker_options(temp_dir.to_owned());
+    let reading = state.read(write_partition, writing, options, progress);
+    let outcome = reading
+        .await
+        .map_err(|failure| failure.effect("nothing was exported"))?;
 
-    let target = FileTarget {
-        env: state.env.clone(),
-        files: Arc::new(Files::new(layouts, dir)),
-        turns: Semaphore::new(processors),
-        written: Mutex::default(),
-        failure: Mutex::default(),
-    };
-    let ended = state.write_to(&target, writing, options, progress).await;
-    if let Some(failure) = target.failure.into_inner() {
-        return Err(failure);
-    }
-    let outcome = ended.map_err(|failure| failure.effect("nothing was exported"))?;
-
-    let (mut written, expected) = (target.written.into_inner(), outcome.report.expected_scan);
-    if Some(written.digest) != expected.quick() {
+    let mut written = std::mem::take(&mut *files.written.lock());
+    let expected = outcome.report.expected_scan.count();
+    if written.rows != expected {
         let what = format!(
-            "the {} exported rows differ from the {} in the archive",
-            written.digest.count(),
-            expected.count()
+            "{} rows were exported, but the archive has {expected}",
+            written.rows
         );
         return Err(Failure::new(Code::Internal, what).effect("nothing was exported"));
     }
@@ -90,13 +62,14 @@ struct Files {
     layouts: HashMap<i64, (usize, Arc<Layout>)>,
     dir: PathBuf,
     created: AtomicU64,
+    written: Mutex<Written>,
 }
 
-/// Data files, and the digest of the keys and values in them.
+/// Data files, and the number of rows in them.
 #[derive(Default)]
 struct Written {
     files: Vec<(usize, DataFile)>,
-    digest: QuickDigest,
+    rows: u64,
 }
 
 /// Writes the rows of one batch, which come in the order of their keys.
@@ -119,6 +92,7 @@ impl Files {
             layouts: by_id,
             dir: dir.to_owned(),
             created: AtomicU64::new(0),
+            written: Mutex::default(),
         }
     }
 
@@ -130,15 +104,27 @@ impl Files {
         }
     }
 
-    fn write(&self, ssts: &[SstFile]) -> Result<Written, Failure> {
-        let (mut batch, mut added) = (self.batch(), Ok(()));
-        let read = visit_newest(Tables::portable().reader.as_ref(), ssts, |key, value| {
-            added = batch.add(&key, &value);
-            added.is_ok()
-        });
-        read.map_err(|error| Failure::from_error(Code::BadTempDir, &error))?;
-        added?;
-        batch.finish()
+    fn write(&self, reader: &mut PartitionReader<'_>) -> Result<(), Failure> {
+        let mut batch = self.batch();
+        let mut bytes = 0;
+        while let Some(version) = reader.next_version() {
+            let Some(value) = version.value else { continue };
+            batch.add(version.key, value)?;
+            bytes += version.record_bytes;
+            if bytes >= BATCH_BYTES {
+                self.keep(std::mem::replace(&mut batch, self.batch()))?;
+                bytes = 0;
+            }
+        }
+        self.keep(batch)
+    }
+
+    fn keep(&self, batch: Batch<'_>) -> Result<(), Failure> {
+        let finished = batch.finish()?;
+        let mut written = self.written.lock();
+        written.files.extend(finished.files);
+        written.rows += finished.rows;
+        Ok(())
     }
 }
 
@@ -166,7 +152,7 @@ impl Batch<'_> {
             }
         };
         writer.add(key, value)?;
-        self.written.digest.add(key, value);
+        self.written.rows += 1;
         Ok(())
     }
 
@@ -175,51 +161,6 @@ impl Batch<'_> {
             self.written.files.push((table, writer.finish()?));
         }
         Ok(self.written)
-    }
-}
-
-struct FileTarget {
-    env: Env,
-    files: Arc<Files>,
-    /// Limits the batches of all partitions together, and with that their threads and buffers.
-    turns: Semaphore,
-    written: Mutex<Written>,
-    /// The first one. A restore passes on only the text of an error.
-    failure: Mutex<Option<Failure>>,
-}
-
-impl FileTarget {
-    async fn add(&self, ssts: Vec<SstFile>) -> Result<(), Failure> {
-        let _turn = self.turns.acquire().await.map_err(Failure::internal)?;
-        let files = self.files.clone();
-        let batch = self
-            .env
-            .unblock(move || files.write(&ssts))
-            .await
-            .map_err(Failure::internal)??;
-
-        let mut written = self.written.lock();
-        written.files.extend(batch.files);
-        written.digest.merge(&batch.digest);
-        Ok(())
-    }
-}
-
-#[async_trait]
-impl Target for FileTarget {
-    async fn regions(&self, _: &EncodedRange) -> Result<Vec<TargetRegion>, TargetError> {
-        Ok(vec![TargetRegion {
-            range: EncodedRange::ALL,
-            handle: Arc::new(()),
-        }])
-    }
-
-    async fn ingest(&self, _: &TargetRegion, ssts: &[SstFile]) -> Result<(), TargetError> {
-        self.add(ssts.to_vec()).await.map_err(|failure| {
-            let error = TargetError::new(Class::Permanent, &failure.what);
-            self.failure.lock().get_or_insert(failure);
-            error
-        })
     }
 }
 
@@ -260,7 +201,7 @@ mod tests {
             found.collect::<Vec<_>>(),
             [r#"0: 3,"x" 1,"x""#, r#"2: 1,"x""#, r#"0: 2,"x""#]
         );
-        assert_eq!(written.digest.count(), 4);
+        assert_eq!(written.rows, 4);
     }
 
     #[test]
