@@ -238,13 +238,13 @@ class Phases(OperatorTest):
         self.wait("protectedcluster/main", "Protected", seconds=400)
         self.wait_logged(self.now(fleet))
         self.change_the_secret(fleet)
-        # The restarted log would wait as long for its first checkpoint.
+        # A final flush could wait as long as the first checkpoint.
         self.kubectl("annotate protectedcluster main tikv-pitr.io/force-delete=true")
         self.delete("protectedcluster main")
         self.assertEqual(self.tasks(fleet), [])
 
     def change_the_secret(self, fleet):
-        """The log is stopped only for other data, and only if it can be started again."""
+        """The log keeps running, and gets only keys that work."""
 
         def began():
             tasks = json.loads(self.place.tikv_pitr("log", "status", "-u", fleet.pd, "--json", ends=(0, 21)))["tasks"]
@@ -256,14 +256,16 @@ class Phases(OperatorTest):
 
         wait_until("the start is recorded", 60, lambda: "startedWith" in self.status("protectedcluster", "main"))
         first = began()
+        started_with = self.status("protectedcluster", "main")["startedWith"]
         self.kubectl("annotate secret backup-keys reviewed=yes")
         self.wait_logged(self.now(fleet))
         self.assertEqual(began(), first)
         set_key("a wrong key")
-        self.has_problem("protectedcluster", "main", "could not be restarted")
+        self.has_problem("protectedcluster", "main", "SignatureDoesNotMatch")
         self.assertEqual(began(), first)
         set_key(self.minio.KEY)
-        wait_until("the log runs with the new Secret", 120, lambda: began() > first)
+        wait_until("the log runs with the new Secret", 300, lambda: self.status("protectedcluster", "main")["startedWith"] != started_with)
+        self.assertEqual(began(), first)
 
     def test_unusual_names_work_and_a_second_object_for_a_cluster_has_no_pod(self):
         self.install()
