@@ -20,7 +20,7 @@ from harness.txn_client import TxnClient
 from harness.workplace import TARGET, Workplace
 from interop.launchers.certificates import Tls
 
-USAGE, NOT_FOUND, CONFLICT = 2, 10, 11
+USAGE, NOT_FOUND, CONFLICT, DAMAGED = 2, 10, 11, 20
 
 
 class Scene(unittest.TestCase):
@@ -127,6 +127,34 @@ class LoggedCluster(Scene):
             self.assertRegex(self.run_command(*restore).stdout, "verified: +yes")
             self.assertIn("already completed and verified", self.run_command(*restore).stderr)
             self.assertEqual(list(etcd.read_folder(TxnClient(target.pd), "/tikv-pitr/v1/resumable")), ["/tikv-pitr/v1/resumable/plan"])
+
+    def pause_in_last_checks(self, target: Cluster) -> tuple[subprocess.Popen[str], tuple[str, ...]]:
+        restore = "restore", "point", "-u", target.pd, "-s", self.url
+        process = self.enterContext(subprocess.Popen([TARGET / "tikv-pitr", *restore], stdout=subprocess.DEVNULL, stderr=subprocess.PIPE, text=True))
+        self.addCleanup(process.kill)
+        self.assertTrue(process.stderr and any("checking the file contents" in line for line in process.stderr))
+        process.send_signal(signal.SIGSTOP)
+        return process, restore
+
+    def test_a_second_run_accepts_only_its_own_changes_to_a_volume(self) -> None:
+        Volume(self.place, self.source, "data").format()
+        self.write({b"later": b"value"})
+        for name, ending in ("resumed", signal.SIGKILL), ("repeated", signal.SIGCONT):
+            target = Cluster(self.place, name).start()
+            process, restore = self.pause_in_last_checks(target)
+            commit(TxnClient(target.pd), {b"data\xfdsetting": None})
+            process.send_signal(ending)
+            process.communicate()
+            again = subprocess.run([TARGET / "tikv-pitr", *restore], capture_output=True, text=True, timeout=600)
+            self.assertIn(again.returncode, (CONFLICT, DAMAGED), again)
+
+    def test_a_restore_with_other_counters_is_no_repetition(self) -> None:
+        Volume(self.place, self.source, "data").format()
+        self.write({b"later": b"value"})
+        restore = "restore", "point", "-u", Cluster(self.place, "target").start().pd, "-s", self.url
+        self.run_command(*restore, "--keep-counters")
+        self.assertIn("left without a guard", self.run_command(*restore, code=CONFLICT).stderr)
+        self.assertIn("already completed", self.run_command(*restore, "--keep-counters").stderr)
 
     def test_a_dry_run_fails_where_the_restore_would(self) -> None:
         target, used = Cluster(self.place, "target").start(), Cluster(self.place, "used").start()

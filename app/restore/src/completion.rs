@@ -1,6 +1,5 @@
 //! The result of a restore, kept in the target's PD, so that a user who has lost the output can run the command again.
 
-use std::path::Path;
 use std::time::Duration;
 
 use pitr_failure::{Advice, Code, Failure};
@@ -15,7 +14,8 @@ use serde::{Deserialize, Serialize};
 
 use super::identity::Identity;
 use super::volume_restore::VolumeOrigin;
-use super::{Restored, Source, ledger};
+use super::write::Written;
+use super::{Options, Restored, Source, ledger};
 
 /// For this long, a command with a relative time such as `latest` repeats its restore. Later, as in a nightly job, it asks for a new one.
 const RELATIVE_TIME_VALIDITY: Duration = Duration::from_secs(3600);
@@ -34,6 +34,38 @@ pub struct Completion {
     problem: Option<Problem>,
     /// What the target held. A range delete leaves no record, so only this shows it.
     contents: Option<Contents>,
+    /// Whether JuiceFS volumes were left without a guard; `None` without volumes.
+    keeps_counters: Option<bool>,
+}
+
+/// The state of the target right after the last write of a restore. The checks that follow may take hours.
+pub(super) struct Baseline {
+    at: Ts,
+    contents: Option<Contents>,
+    keeps_counters: Option<bool>,
+}
+
+impl Baseline {
+    pub(super) async fn take(
+        cluster: &Cluster,
+        plan: &CheckedState,
+        written: &Written,
+        keeps_counters: bool,
+    ) -> Result<Self, Failure> {
+        let at = cluster.now().await?;
+        let has_volumes = !written.volumes.is_empty();
+        // A restore changes some keys of a JuiceFS volume after its proof.
+        let contents = match &written.proof {
+            Ok(_) if has_volumes => Contents::read(cluster, &plan.target_keys(), at).await,
+            Ok(proof) => proof.now.checksum().map(Contents::from),
+            Err(_) => None,
+        };
+        Ok(Baseline {
+            at,
+            contents,
+            keeps_counters: has_volumes.then_some(keeps_counters),
+        })
+    }
 }
 
 /// The stored form of a [`PairChecksum`].
@@ -124,17 +156,15 @@ pub async fn record(
         effect: failure.effect,
         action: failure.action,
     });
-    let now = cluster.now().await?;
-    // A restore changes some keys of a JuiceFS volume after its proof.
-    let contents = if restored.written.volumes.is_empty() {
-        let proof = restored.proof.as_ref();
-        proof.and_then(|proof| proof.now.checksum().map(Contents::from))
-    } else {
-        Contents::read(cluster, &restored.plan.target_keys(), now).await
+    let baseline = restored.baseline.as_ref();
+    let completed = match baseline {
+        Some(baseline) => baseline.at,
+        None => cluster.now().await?,
     };
     let completion = Completion {
-        completed_ts: now.get(),
-        contents,
+        completed_ts: completed.get(),
+        contents: baseline.and_then(|baseline| baseline.contents),
+        keeps_counters: baseline.and_then(|baseline| baseline.keeps_counters),
         is_verified: restored.is_verified,
         output,
         warnings: restored.warnings.clone(),
@@ -150,8 +180,7 @@ pub async fn record(
 pub async fn of_repeated(
     cluster: &Cluster,
     source: &Source,
-    versions: Versions,
-    temp_dir: &Path,
+    options: &Options,
     refusal: Failure,
 ) -> Result<Completion, Failure> {
     let Some((identity, completion)) = find(cluster, source).await? else {
@@ -162,7 +191,7 @@ pub async fn of_repeated(
         Source::Snapshot(base, env) => CheckedState::of_snapshot(base.clone(), env.clone()).await,
     };
     let is_same = |plan: &CheckedState| {
-        let asked = Identity::of(plan, versions);
+        let asked = Identity::of(plan, options.versions);
         identity.difference(&asked).is_none()
     };
     let Some(mut plan) = plan.ok().filter(is_same) else {
@@ -177,7 +206,7 @@ pub async fn of_repeated(
         );
         return Err(Failure { what, ..refusal });
     };
-    if let Some(difference) = difference(cluster, source, &plan, &completion).await? {
+    if let Some(difference) = difference(cluster, source, options, &plan, &completion).await? {
         let what = format!(
             "{}: this restore to {restored} was already {}, and {difference}",
             refusal.what,
@@ -187,7 +216,7 @@ pub async fn of_repeated(
     }
     if completion.is_verified {
         // An audit may have found since then that the log is not exact at this time.
-        plan.review_schema_changes(temp_dir).await;
+        plan.review_schema_changes(&options.temp_dir).await;
         plan.trust(Purpose::Keys).require()?;
     }
     Ok(completion)
@@ -197,10 +226,21 @@ pub async fn of_repeated(
 async fn difference(
     cluster: &Cluster,
     source: &Source,
+    options: &Options,
     plan: &CheckedState,
     completion: &Completion,
 ) -> Result<Option<&'static str>, Failure> {
     const UNKNOWN: &str = "the target may have changed since";
+    match completion.keeps_counters {
+        Some(true) if !options.keep_counters => {
+            return Ok(Some("its JuiceFS volumes were left without a guard"));
+        }
+        Some(false) if options.keep_counters => {
+            return Ok(Some("it ran without `--keep-counters`"));
+        }
+        _ => {}
+    }
+
     let now = cluster.now().await?;
     let completed = completion.completed();
     let age = Duration::from_millis(now.physical_ms().saturating_sub(completed.physical_ms()));

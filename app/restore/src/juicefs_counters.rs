@@ -14,9 +14,8 @@ use bytes::Bytes;
 use pitr_failure::Failure;
 use pitr_format::digest::ScanDigest;
 use pitr_format::{EncodedKey, EncodedRange, Ts};
-use pitr_foundation::cluster::{Cluster, scan};
+use pitr_foundation::cluster::Cluster;
 use pitr_foundation::juicefs::{self, ownership};
-use pitr_foundation::ranges;
 
 /// Log2 of the names for each millisecond between two restores.
 const NAMES_PER_MS_BITS: u32 = 20;
@@ -48,14 +47,22 @@ async fn set_next_chunk(
     Ok(())
 }
 
-/// The sum over those keys in the ranges that [`separate_from_originals`] writes, at a point in time. `volumes`: those whose settings or
-/// counter lie in the ranges.
-pub(super) async fn digest(
+/// What [`separate_from_originals`] has changed in some keys.
+#[derive(Default)]
+pub(super) struct OwnChanges {
+    /// The pairs that it has replaced.
+    pub before: ScanDigest,
+    /// The pairs that it has written.
+    pub after: ScanDigest,
+}
+
+/// Finds the pairs in `ranges` that have the value which a restore gives them. `volumes`: those whose settings or counter lie in the ranges.
+pub(super) async fn own_changes(
     cluster: &Cluster,
     volumes: &BTreeSet<String>,
     ranges: &[EncodedRange],
-    at: Ts,
-) -> Result<ScanDigest, Failure> {
+    restored: Ts,
+) -> Result<OwnChanges, Failure> {
     let is_inside = |key: &[u8]| {
         let encoded = EncodedKey::encode(key);
         ranges
@@ -68,16 +75,34 @@ pub(super) async fn digest(
     let mut paths: BTreeSet<_> = volumes.iter().map(String::as_str).collect();
     paths.extend(bounds.iter().filter_map(|key| juicefs::volume_of(key)));
 
-    let mut keys = BTreeSet::new();
+    let client = cluster.kv();
+    let now = cluster.now().await?;
+    let is_own_counter = |value: &Bytes| {
+        let counter = value[..].try_into().map(u64::from_le_bytes);
+        counter.is_ok_and(|counter| (next_chunk(restored)..=next_chunk(now)).contains(&counter))
+    };
+    let mut changes = OwnChanges::default();
     for path in paths {
-        keys.insert(juicefs::next_chunk_key(path));
-        keys.extend(ownership::guard_keys(path));
+        let mut pairs = ownership::guard_pairs(&client, path, restored).await?;
+        let counter_key = juicefs::next_chunk_key(path);
+        let counter = juicefs::get(&client, &counter_key, now).await?;
+        pairs.extend(
+            counter
+                .filter(is_own_counter)
+                .map(|value| (counter_key, value)),
+        );
+
+        for (key, value) in pairs.iter().filter(|(key, _)| is_inside(key)) {
+            if juicefs::get(&client, key, now).await?.as_ref() != Some(value) {
+                continue;
+            }
+            changes.after.add(key, value);
+            if let Some(replaced) = juicefs::get(&client, key, restored).await? {
+                changes.before.add(key, &replaced);
+            }
+        }
     }
-    let keys = keys
-        .iter()
-        .filter(|key| is_inside(key))
-        .map(|key| ranges::of_key(key));
-    scan::digest(cluster, &keys.collect::<Vec<_>>(), at, |_| ()).await
+    Ok(changes)
 }
 
 /// Stays positive as a signed number until the year 2248.

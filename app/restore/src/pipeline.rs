@@ -25,6 +25,7 @@ use pitr_timeline::{CheckedState, KeySelection, LogSource, Purpose, Warning};
 use tokio::time::sleep;
 
 use super::archived_volumes::refuse_missing_volume;
+use super::completion::Baseline;
 use super::identity::Identity;
 use super::proof::{self, Method, Proof};
 use super::registration::{RegisteredRestore, Registration};
@@ -155,6 +156,8 @@ pub struct Restored {
     pub is_verified: bool,
     /// Why the restore is no success all the same.
     pub problem: Option<Failure>,
+    /// What a repeated command compares the target with.
+    pub(super) baseline: Option<Baseline>,
 }
 
 /// A restore that is planned, and the restore of a volume that it resumes.
@@ -256,7 +259,13 @@ pub async fn run(job: Job, events: &dyn Fn(Event<'_>)) -> Result<Restored, Failu
     events(Event::Written(&written));
 
     let keeps_counters = options.keep_counters || renamed.is_err();
+    let mut baseline = None;
+    if options.defers_completion && written.finishes {
+        let taking = Baseline::take(&cluster, &plan, &written, keeps_counters);
+        baseline = unless_stopped(&stop, taking).await.ok();
+    }
     let mut restored = Restored {
+        baseline,
         warnings: warnings(&plan, &target, &written.volumes, keeps_counters),
         plan,
         cluster_id: cluster.pd.cluster_id(),

@@ -176,21 +176,20 @@ impl ProvenLedger<'_> {
         Ok(self.prove(&done).await?.now == done.report.expected_scan)
     }
 
-    /// Ignores the JuiceFS counters that an interrupted run may already have set, also if it has not proven this partition.
+    /// Accepts the guards and counters of JuiceFS volumes that an interrupted run may already have set, also if it has not proven this partition.
     async fn prove(&self, partition: &RestoredPartition) -> Result<Proof, Failure> {
         let expected = partition.report.expected_scan;
         let proof = self.read_partition(partition).await?;
         if !self.sets_counters || proof.now == expected {
             return Ok(proof);
         }
-        let counters =
-            |at| juicefs_counters::digest(self.cluster, &proof.volumes, &partition.ranges, at);
-        // Sums cannot be subtracted, so each side gets the counters of the other.
-        let mut seen = proof.now;
-        seen.merge(&counters(self.restored).await?);
-        let mut wanted = expected;
-        wanted.merge(&counters(self.cluster.now().await?).await?);
-        if seen == wanted {
+        let ranges = &partition.ranges;
+        let own =
+            juicefs_counters::own_changes(self.cluster, &proof.volumes, ranges, self.restored);
+        let own = own.await?;
+        let mut seen = proof.now.without(&own.after);
+        seen.merge(&own.before);
+        if seen == expected {
             return Ok(Proof::equal_to(expected, proof.volumes));
         }
         Ok(proof)

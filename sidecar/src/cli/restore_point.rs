@@ -297,14 +297,7 @@ async fn restore(args: Args, stop: StopSignal) -> Outcome {
                 }
             }
             Err(failure) => {
-                let earlier = restore_result::earlier(
-                    &args.pd,
-                    &source,
-                    versions,
-                    &options.temp_dir,
-                    failure,
-                )
-                .await?;
+                let earlier = restore_result::earlier(&args.pd, &source, &options, failure).await?;
                 return restore_result::print_again(&earlier, args.output, args.accept_doubts);
             }
             Ok(restored) => break restored,
@@ -503,13 +496,7 @@ async fn show_plan(args: &Args) -> Outcome {
     let problem = match refusal {
         Some(refusal) if target.is_some() => {
             let source = Source::Log(Box::new(source));
-            let earlier = restore_result::earlier(
-                &args.pd,
-                &source,
-                options.versions,
-                &options.temp_dir,
-                refusal,
-            );
+            let earlier = restore_result::earlier(&args.pd, &source, &options, refusal);
             restore_result::problem_of(&earlier.await?, args.accept_doubts)
         }
         Some(refusal) => Some(refusal),

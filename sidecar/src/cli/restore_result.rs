@@ -1,8 +1,7 @@
 //! The end of `restore point` and `restore txn`: the result is recorded in the target, and a repeated command prints it again.
 
-use std::path::Path;
-
 use pitr_failure::{Code, Exit, Failure};
+use pitr_restore::Options;
 use pitr_restore::completion::{self, Completion, Output};
 use pitr_restore::{Restored, Source, StopSignal};
 use pitr_restore_worker::restore::Versions;
@@ -47,15 +46,14 @@ pub(super) async fn record(
 pub(super) async fn earlier(
     pd: &PdArgs,
     source: &Source,
-    versions: Versions,
-    temp_dir: &Path,
+    options: &Options,
     failure: Failure,
 ) -> Result<Completion, Failure> {
     if !matches!(failure.code, Code::TargetNotEmpty | Code::TargetIsLogged) {
         return Err(failure);
     }
     let cluster = pd.connect().await?;
-    let repeated = completion::of_repeated(&cluster, source, versions, temp_dir, failure);
+    let repeated = completion::of_repeated(&cluster, source, options, failure);
     let completion = Box::pin(repeated).await?;
     output::say(&format!(
         "this restore was already {}, so there is nothing to write",

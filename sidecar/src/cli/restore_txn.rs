@@ -76,12 +76,12 @@ pub async fn run(args: Args) -> Outcome {
         },
         stop: stop.clone(),
     };
-    let temp_dir = job.options.temp_dir.clone();
+    let options = job.options.clone();
+    let temp_dir = options.temp_dir.clone();
     let mut restored = match restore_display::run(job, Lines::None).await {
         Ok(restored) => restored,
         Err(failure) => {
-            let earlier =
-                restore_result::earlier(&args.pd, &source, versions, &temp_dir, failure).await?;
+            let earlier = restore_result::earlier(&args.pd, &source, &options, failure).await?;
             return restore_result::print_again(&earlier, args.output, false);
         }
     };

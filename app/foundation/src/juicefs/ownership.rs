@@ -12,8 +12,6 @@ use super::{Setting, all_volumes, get, no_such_volume, session_end, session_rang
 use crate::cluster::Cluster;
 use crate::plural::counted;
 
-pub use pitr_volume::guard::all_keys as guard_keys;
-
 /// The result of [`take`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Taken {
@@ -26,18 +24,27 @@ pub struct Taken {
 /// Keeps the clients of a volume from deleting objects. A volume whose settings name no bucket shares nothing, and is left alone.
 pub async fn guard(cluster: &Cluster, volume: &str) -> Result<(), Failure> {
     let client = cluster.kv();
-    let now = cluster.now().await?;
-    let Some(setting) = get(&client, &setting_key(volume), now).await? else {
-        return Ok(());
-    };
-    if !Setting::parse(&setting).is_ok_and(|setting| setting.has_bucket()) {
-        return Ok(());
+    let pairs = guard_pairs(&client, volume, cluster.now().await?).await?;
+    if !pairs.is_empty() {
+        client.put_restored(&pairs).await?;
     }
-    let marker = get(&client, &guard::marker_key(volume), now).await?;
-    let trash = get(&client, &guard::trash_key(volume), now).await?;
-    let pairs = guard::pairs(volume, &setting, marker.as_deref(), trash.is_some())
-        .map_err(Failure::internal)?;
-    Ok(client.put_restored(&pairs).await?)
+    Ok(())
+}
+
+/// Returns what [`guard()`] writes into a volume as it is at `at`.
+pub async fn guard_pairs(
+    client: &KvClient,
+    volume: &str,
+    at: Ts,
+) -> Result<Vec<(Bytes, Bytes)>, Failure> {
+    let setting = get(client, &setting_key(volume), at).await?;
+    let has_bucket = |setting: &Bytes| Setting::parse(setting).is_ok_and(|it| it.has_bucket());
+    let Some(setting) = setting.filter(has_bucket) else {
+        return Ok(Vec::new());
+    };
+    let marker = get(client, &guard::marker_key(volume), at).await?;
+    let trash = get(client, &guard::trash_key(volume), at).await?;
+    guard::pairs(volume, &setting, marker.as_deref(), trash.is_some()).map_err(Failure::internal)
 }
 
 /// Whether a volume is a copy that may not delete objects.
