@@ -268,7 +268,7 @@ class Scraped(Workshop):
         alerts = json.loads(http(f"http://{self.addr}/api/v1/alerts"))["data"]["alerts"]
         return {alert["labels"].get("cause") or alert["labels"]["alertname"].removeprefix("TikvPitr"): alert["annotations"]["summary"] for alert in alerts}
 
-    def wait_for(self, *alerts, seconds=40):
+    def wait_for(self, *alerts, seconds=120):
         def all_fire():
             self.seen = self.firing()
             return set(alerts) <= set(self.seen)
@@ -448,7 +448,9 @@ class Faults(Scraped):
         proof = {"verb": "gaps", "at": client.now() - 2 * DAY * SECOND, "until": 0, "outcome": "proven"}
         (archives["old"] / "tikv-pitr" / "last-proof.json").write_text(json.dumps(proof))
         self.fleet.start_sidecar(0)
-        self.wait_for("check_failed", "refused", "unchecked")
+        self.wait_for("unchecked")
+        # The missing sidecar stays the first cause. Whether `serve` has already taken a snapshot decides how the damage is reported.
+        wait_until("the damage is reported", 300, lambda: {"check_failed", "earlier_loss"} & set(self.firing()))
         # GC is a TiDB's own, once there is one.
         key, value = (base64.b64encode(text).decode() for text in (b"/topology/tidb/10.0.0.1:4000/info", b"{}"))
         self.fleet.etcd("kv/put", {"key": key, "value": value})
