@@ -84,6 +84,15 @@ impl Locations {
             _ => &[],
         };
         Err(match first_without_archive(suspects).await {
+            // A promotion can do without the archive, and its advice says how.
+            Some((uri, contents @ (Contents::Nothing | Contents::Other(_))))
+                if failure.code == Code::NoBackupMeta && self.command == "standby promote" =>
+            {
+                contents
+                    .failure(&uri)
+                    .effect(failure.effect)
+                    .action(failure.action)
+            }
             Some((uri, contents)) if failure.code == Code::NoBackupMeta => {
                 contents.failure(&uri).effect(failure.effect)
             }

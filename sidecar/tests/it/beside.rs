@@ -122,7 +122,7 @@ fn a_volume_of_yesterday_stands_beside_the_living_one_and_its_log_knows_that_it_
         scan(source, RANGE_OF_B)["digest"],
         scan(&elsewhere, RANGE_OF_B)["digest"]
     );
-    let again = bring_back(source, archive, &["--restored-ts", &at]);
+    let again = bring_back(source, archive, &["--restored-ts", &at, "--keep-counters"]);
     assert_eq!(again.json()["verified"], true);
     assert!(again.stderr.contains("already completed and verified"));
 

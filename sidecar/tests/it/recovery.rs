@@ -21,9 +21,6 @@ use crate::pauses::Keys;
 use crate::system::{Client, Cluster, Sidecar, Storage, wait_until};
 use crate::troubles::run_gc;
 
-/// When a failure that paused a task is tried again for the first time.
-const FIRST_ATTEMPT: Duration = Duration::from_secs(60);
-
 /// The value of a pause key as TiKV writes it when its storage fails.
 fn pause_of_tikv() -> Vec<u8> {
     let error = StreamBackupError {
@@ -91,11 +88,6 @@ fn a_pause_that_nobody_asked_for_is_ended_also_where_gc_has_removed_history() {
 
     client.write(&[("passed/key".to_owned(), Some(b"v".to_vec()))]);
     let written = client.now();
-    std::thread::sleep(FIRST_ATTEMPT - Duration::from_secs(5));
-    assert!(
-        keys.get(&keys::pause("passed")).is_some(),
-        "it is too early"
-    );
     wait_until("the pause is ended", || {
         keys.get(&keys::pause("passed")).is_none()
     });

@@ -291,7 +291,8 @@ fn a_counter_that_the_end_of_the_restore_has_set_is_no_change_of_the_target() {
     source.client.put(counter, &7u64.to_le_bytes());
     source.flushed();
     let (target, _) = source.interrupted(&[]);
-    Client::of(&target.cluster).put(counter, &u64::MAX.to_le_bytes());
+    let client = Client::of(&target.cluster);
+    client.put(counter, &(client.now().physical_ms() << 20).to_le_bytes());
     let resumed = target.restore(&source.archive, &[]);
     assert_eq!(resumed.json()["verified"], true);
 }
