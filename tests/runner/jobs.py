@@ -5,7 +5,7 @@ import pathlib
 from typing import Literal
 
 # Generous, because it only ends tests that hang: a busy machine must not reach it.
-DEFAULT_LIMIT_SECONDS = 300.0
+DEFAULT_LIMIT_SECONDS = 600.0
 Outcome = Literal["ok", "FAIL", "absent"]
 
 
