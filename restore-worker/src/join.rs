@@ -1,7 +1,7 @@
-//! Joins the sorted write records of a partition with their values, user key by user key, and selects the versions that are wanted.
+//! Joins the sorted write records of a partition with their values, and selects the versions that are wanted.
 //!
-//! Every reader of a state runs on this join. A restore passes its records to a [`Cutter`](crate::cut::Cutter), and all others read them
-//! through a [`PartitionReader`](crate::reader::PartitionReader).
+//! A [`Cutter`](crate::cut::Cutter) writes the selected records to SST files, and a
+//! [`PartitionReader`](crate::reader::PartitionReader) passes them to a loop.
 
 use std::cmp::Ordering;
 
@@ -16,7 +16,7 @@ use crate::cut::CutError;
 use crate::expect::Expected;
 use crate::sst::SstError;
 
-/// Which versions of a key are restored.
+/// The versions of a key that a join selects.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Versions {
     /// All that the archive has, so that the target can be read at earlier times too.
@@ -28,7 +28,8 @@ pub enum Versions {
 
 /// Sorted records of a restore.
 pub struct SortedRecords {
-    /// Values. A reference is an old version in a snapshot that was not read as a whole: the digest of what readers saw.
+    /// The values. If a snapshot was not read as a whole, a reference stands for each of its old versions, and
+    /// holds the digest of what readers saw.
     pub default: Sorted,
     /// Write records, and such references to them.
     pub write: Sorted,
@@ -50,9 +51,9 @@ pub struct Tally {
 /// Records of a snapshot that a join does not pass on, because the target takes them from the snapshot itself.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct FetchedRecords {
-    /// How many.
+    /// The number of records.
     pub records: u64,
-    /// Their digest.
+    /// The digest of the records.
     pub digest: RecordDigest,
 }
 
@@ -85,7 +86,7 @@ pub struct Join<'a> {
     has_values: bool,
     has_writes: bool,
     expected: Expected,
-    /// What readers no longer see of a snapshot that was not read as a whole.
+    /// The pairs that readers no longer see of a snapshot that was not read as a whole.
     replaced: Expected,
     tally: Tally,
     /// Encoded keys in ascending order, and the tally before each of them that was reached.
@@ -96,7 +97,8 @@ pub struct Join<'a> {
 impl<'a> Join<'a> {
     /// From the first record to the last.
     pub fn new(records: &'a SortedRecords) -> Result<Self, CutError> {
-        let (default, write) = (records.default.stream()?, records.write.stream()?);
+        let default = records.default.stream()?;
+        let write = records.write.stream()?;
         Ok(Join::of(default, write))
     }
 
@@ -135,14 +137,14 @@ impl<'a> Join<'a> {
         }
     }
 
-    /// Writes only these versions. By default it is all of them.
+    /// Selects only these versions. By default, all are selected.
     #[must_use]
     pub fn with_versions(self, versions: Versions) -> Self {
         Join { versions, ..self }
     }
 
-    /// Does not write what was committed up to `until`: the target takes that from a snapshot. A later deletion that is the newest
-    /// version of its key is written then, whatever the [`Versions`] are.
+    /// Omits what was committed up to `until`, because the target takes that from a snapshot. A later deletion that
+    /// is the newest version of its key is then selected, whatever the [`Versions`] are.
     #[must_use]
     pub fn with_fetched(self, until: Ts) -> Self {
         Join {
@@ -259,11 +261,12 @@ impl<'a> Join<'a> {
             let is_put = write.is_none_or(|write| write.kind == WriteType::Put);
             let ts = version(entry.key);
             let is_fetched = ts <= self.fetched_until;
-            // Also if no old version was found. Otherwise a key that the search missed would come back, and the proof would expect it.
+            // This holds even if no old version was found. Otherwise a key that the search missed would come back,
+            // and the proof would expect it.
             let may_hide_fetched = !is_fetched && self.fetched_until > Ts::ZERO;
             if !is_read {
                 // Without a newer version, readers still see it.
-                let replaced = write.filter(|_| !is_newest);
+                let replaced = if is_newest { None } else { write };
                 self.replaced
                     .begin_key(replaced.map(|write| (entry.key, write)));
             } else if self.versions == Versions::All || (is_newest && (is_put || may_hide_fetched))
@@ -345,8 +348,8 @@ impl<'a> Join<'a> {
 }
 
 impl Tally {
-    /// Counts a record and writes it. One hash serves both ends of the proof: what was selected,
-    /// and what the file holds.
+    /// Counts a record and passes it on. One hash serves both ends of the proof: what was selected,
+    /// and what the sink has received.
     fn put(
         &mut self,
         cf: Cf,

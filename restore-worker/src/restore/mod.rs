@@ -435,7 +435,7 @@ impl SharedRestore<'_> {
         };
         let shares = division.reserve(&options).await?;
         schedule.run(shares, division.share as usize).await?;
-        let outcome = schedule::add_up(inputs, self.ledger.restored().await?, &progress)?;
+        let outcome = schedule::add_up(inputs, self.ledger.restored().await?)?;
         progress.enter(Stage::Done);
         Ok(outcome)
     }

@@ -32,7 +32,6 @@ pub struct Progress {
     ingested_bytes: AtomicU64,
     ingested_records: AtomicU64,
     target_touched: AtomicBool,
-    expected: Mutex<Vec<ExpectedPart>>,
     observer: Observed,
     /// The size and the state of each partition.
     partitions: Mutex<Vec<(u64, PartitionState)>>,
@@ -160,15 +159,6 @@ impl Progress {
 
     pub(super) fn observer(&self) -> Option<Observer> {
         self.observer.0.get().cloned()
-    }
-
-    pub(super) fn expect(&self, part: ExpectedPart) {
-        self.expected.lock().push(part);
-    }
-
-    /// What readers of the target must see, part by part in the order of keys; whole when the restore is done.
-    pub fn expected(&self) -> Vec<ExpectedPart> {
-        self.expected.lock().clone()
     }
 
     pub(super) fn touch_target(&self) {

@@ -9,14 +9,12 @@ use futures::stream::{FuturesOrdered, FuturesUnordered};
 use futures::{FutureExt, StreamExt};
 use pitr_budget::Reservation;
 use pitr_format::EncodedRange;
-use pitr_format::digest::ScanDigest;
 use tokio::sync::mpsc;
 
 use super::known_files::KnownFiles;
 use super::ledger::{Ledger, RestoredPartition};
 use super::load::{Loaded, Loader};
 use super::partition_write::PartitionWriter;
-use super::progress::ExpectedPart;
 use super::{
     Inputs, Outcome, Progress, Report, RestoreError, RestoreOptions, Stage, target_ranges,
 };
@@ -178,22 +176,16 @@ impl Schedule<'_> {
     }
 }
 
-/// Adds up the partitions, which have to be all there are. `progress` learns what readers of the target must see.
+/// Adds up the partitions, which have to be all there are.
 pub(super) fn add_up(
     inputs: Inputs<'_>,
     restored: Vec<RestoredPartition>,
-    progress: &Progress,
 ) -> Result<Outcome, RestoreError> {
     let plan = inputs.plan;
     let mut report = Report::of(plan);
-    let (mut before, mut log_records, mut superseded) = (ScanDigest::default(), 0, 0);
+    let mut log_records = 0;
+    let mut superseded = 0;
     for partition in restored {
-        for part in partition.parts {
-            let mut until_here = before;
-            until_here.merge(&part.until_here);
-            progress.expect(ExpectedPart { until_here, ..part });
-        }
-        before.merge(&partition.report.expected_scan);
         report.merge(&partition.report);
         log_records += partition.log_records;
         superseded += partition.superseded;
