@@ -148,6 +148,24 @@ class LoggedCluster(Scene):
             again = subprocess.run([TARGET / "tikv-pitr", *restore], capture_output=True, text=True, timeout=600)
             self.assertIn(again.returncode, (CONFLICT, DAMAGED), again)
 
+    def test_a_restore_that_has_guarded_a_volume_is_resumed_with_any_counters(self) -> None:
+        Volume(self.place, self.source, "data").format()
+        self.write({b"later": b"value"})
+        for name, flags in ("same", ()), ("kept", ("--keep-counters",)):
+            target = Cluster(self.place, name).start()
+            process, restore = self.pause_in_last_checks(target)
+            process.kill()
+            process.communicate()
+            # A signal during the proof leaves the partitions unfinished, although the volume gets its guard.
+            client = TxnClient(target.pd)
+            self.assertTrue(etcd.read_folder(client, "/tikv-pitr/v1/resumable/done"))
+            etcd.delete_folder(client, "/tikv-pitr/v1/resumable/done")
+
+            resumed = self.run_command(*restore, *flags)
+            self.assertRegex(resumed.stdout, "verified: +yes")
+            self.assertIn("It deletes nothing there", resumed.stderr)
+            self.assertEqual("`--keep-counters` has no effect" in resumed.stderr, bool(flags))
+
     def test_a_restore_with_other_counters_is_no_repetition(self) -> None:
         Volume(self.place, self.source, "data").format()
         self.write({b"later": b"value"})

@@ -15,7 +15,8 @@ use pitr_failure::Failure;
 use pitr_format::digest::ScanDigest;
 use pitr_format::{EncodedKey, EncodedRange, Ts};
 use pitr_foundation::cluster::Cluster;
-use pitr_foundation::juicefs::{self, ownership};
+use pitr_foundation::juicefs;
+use pitr_foundation::juicefs::ownership::{self, Values};
 
 /// Log2 of the names for each millisecond between two restores.
 const NAMES_PER_MS_BITS: u32 = 20;
@@ -47,6 +48,53 @@ async fn set_next_chunk(
     Ok(())
 }
 
+/// Returns every key of a volume that [`separate_from_originals`] may write.
+pub fn separation_keys(volume: &str) -> Vec<Bytes> {
+    let mut keys = ownership::guard_keys(volume);
+    keys.push(juicefs::next_chunk_key(volume));
+    keys
+}
+
+/// The values of the [`separation_keys`] of a volume at one time.
+pub struct VolumeKeys {
+    /// The time of the read.
+    pub at: Ts,
+    /// The keys that exist.
+    pub values: Values,
+}
+
+impl VolumeKeys {
+    async fn read(cluster: &Cluster, volume: &str, at: Ts) -> Result<Self, Failure> {
+        let client = cluster.kv();
+        let mut values = Values::new();
+        for key in separation_keys(volume) {
+            let value = juicefs::get(&client, &key, at).await?;
+            values.extend(value.map(|value| (key, value)));
+        }
+        Ok(VolumeKeys { at, values })
+    }
+
+    /// Returns the pairs that have the value which [`separate_from_originals`] derives from `before`. Any other change is a client's.
+    pub fn own_pairs(
+        &self,
+        volume: &str,
+        before: &VolumeKeys,
+    ) -> Result<Vec<(Bytes, Bytes)>, Failure> {
+        let mut pairs = ownership::guard_pairs(volume, &before.values)?;
+        pairs.retain(|(key, value)| self.values.get(key) == Some(value));
+
+        let own_counters = next_chunk(before.at)..=next_chunk(self.at);
+        let counter_key = juicefs::next_chunk_key(volume);
+        if let Some(value) = self.values.get(&counter_key)
+            && let Ok(counter) = value[..].try_into().map(u64::from_le_bytes)
+            && own_counters.contains(&counter)
+        {
+            pairs.push((counter_key, value.clone()));
+        }
+        Ok(pairs)
+    }
+}
+
 /// What [`separate_from_originals`] has changed in some keys.
 #[derive(Default)]
 pub(super) struct OwnChanges {
@@ -75,30 +123,16 @@ pub(super) async fn own_changes(
     let mut paths: BTreeSet<_> = volumes.iter().map(String::as_str).collect();
     paths.extend(bounds.iter().filter_map(|key| juicefs::volume_of(key)));
 
-    let client = cluster.kv();
     let now = cluster.now().await?;
-    let is_own_counter = |value: &Bytes| {
-        let counter = value[..].try_into().map(u64::from_le_bytes);
-        counter.is_ok_and(|counter| (next_chunk(restored)..=next_chunk(now)).contains(&counter))
-    };
     let mut changes = OwnChanges::default();
     for path in paths {
-        let mut pairs = ownership::guard_pairs(&client, path, restored).await?;
-        let counter_key = juicefs::next_chunk_key(path);
-        let counter = juicefs::get(&client, &counter_key, now).await?;
-        pairs.extend(
-            counter
-                .filter(is_own_counter)
-                .map(|value| (counter_key, value)),
-        );
-
+        let before = VolumeKeys::read(cluster, path, restored).await?;
+        let after = VolumeKeys::read(cluster, path, now).await?;
+        let pairs = after.own_pairs(path, &before)?;
         for (key, value) in pairs.iter().filter(|(key, _)| is_inside(key)) {
-            if juicefs::get(&client, key, now).await?.as_ref() != Some(value) {
-                continue;
-            }
             changes.after.add(key, value);
-            if let Some(replaced) = juicefs::get(&client, key, restored).await? {
-                changes.before.add(key, &replaced);
+            if let Some(replaced) = before.values.get(key) {
+                changes.before.add(key, replaced);
             }
         }
     }

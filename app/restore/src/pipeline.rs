@@ -39,6 +39,7 @@ use super::{checks, juicefs_counters, ledger, transactions};
 
 /// How long a restore still tries, after a stop signal, to keep restored volumes from overwriting files of living ones.
 const COUNTERS_GRACE: Duration = Duration::from_secs(5);
+const SEPARATED_EARLIER: &str = "`--keep-counters` has no effect, because this restore was begun without it and has already changed its volumes";
 
 /// A restore: from where, into which cluster, and how.
 pub struct Job {
@@ -244,7 +245,16 @@ pub async fn run(job: Job, events: &dyn Fn(Event<'_>)) -> Result<Restored, Failu
     };
     let Planned { plan, cluster, .. } = planned;
 
-    let renamed = if options.keep_counters || !written.finishes {
+    let was_separated = options.keep_counters
+        && written.finishes
+        && unless_stopped(&stop, is_separated(&cluster, &plan, &written.volumes))
+            .await
+            .unwrap_or(false);
+    if was_separated {
+        events(Event::Warning(SEPARATED_EARLIER));
+    }
+    let keeps_counters = options.keep_counters && !was_separated;
+    let renamed = if keeps_counters || !written.finishes {
         Ok(())
     } else {
         rename_next_files(&cluster, &written.volumes, &stop).await
@@ -258,7 +268,7 @@ pub async fn run(job: Job, events: &dyn Fn(Event<'_>)) -> Result<Restored, Failu
     registration.leave().await;
     events(Event::Written(&written));
 
-    let keeps_counters = options.keep_counters || renamed.is_err();
+    let keeps_counters = keeps_counters || renamed.is_err();
     let mut baseline = None;
     if options.defers_completion && written.finishes {
         let taking = Baseline::take(&cluster, &plan, &written, keeps_counters);
@@ -297,6 +307,21 @@ pub async fn run(job: Job, events: &dyn Fn(Event<'_>)) -> Result<Restored, Failu
     // Only one failure is reported, and a lack of proof is the least.
     restored.problem = restored.problem.or(renamed.err()).or(trust.require().err());
     Ok(restored)
+}
+
+/// Returns whether an interrupted run without `--keep-counters` has begun to guard the volumes. Half a guard must not remain.
+async fn is_separated(
+    cluster: &Cluster,
+    plan: &CheckedState,
+    volumes: &BTreeSet<String>,
+) -> Result<bool, Failure> {
+    // The keys of a single volume may have new timestamps, and such a restore is not resumed after its last write.
+    if volumes.is_empty() || plan.volume.is_some() {
+        return Ok(false);
+    }
+    let ranges = plan.target_ranges();
+    let own = juicefs_counters::own_changes(cluster, volumes, &ranges, plan.restored).await?;
+    Ok(own.before != own.after)
 }
 
 /// Runs a step before which nothing was written.

@@ -65,8 +65,6 @@ pub(super) struct ProvenLedger<'a> {
     pub restored: Ts,
     /// The encoded keys of the target that the restore writes to.
     pub ranges: Vec<EncodedRange>,
-    /// Whether the end of the restore sets the counters of JuiceFS volumes.
-    pub sets_counters: bool,
     /// Ends proofs, which are the last thing that a restore does.
     pub stop: StopSignal,
     pub stalls: Arc<Stalls>,
@@ -180,7 +178,7 @@ impl ProvenLedger<'_> {
     async fn prove(&self, partition: &RestoredPartition) -> Result<Proof, Failure> {
         let expected = partition.report.expected_scan;
         let proof = self.read_partition(partition).await?;
-        if !self.sets_counters || proof.now == expected {
+        if proof.now == expected {
             return Ok(proof);
         }
         let ranges = &partition.ranges;

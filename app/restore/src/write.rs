@@ -92,7 +92,6 @@ pub async fn write(
         volumes,
         restored: plan.restored,
         ranges: plan.target_ranges(),
-        sets_counters: !options.keep_counters,
         stop: stop.clone(),
         stalls: Arc::default(),
         state: Mutex::default(),

@@ -1092,6 +1092,44 @@ fn a_refused_time_is_not_replaced_by_the_end_of_the_archive() {
 }
 
 #[test]
+fn an_interrupted_promotion_accepts_its_own_guard_but_no_other_settings() {
+    let sites = Sites::start();
+    let setting = |bucket: &str| {
+        json!({"Name": "vol", "UUID": "1", "Storage": "file", "Bucket": bucket}).to_string()
+    };
+    sites
+        .client
+        .put(b"vol\xFDsetting", setting("/first").as_bytes());
+    let follower = sites.follow(&[]);
+    sites.wait_for(sites.archived());
+    drop(follower);
+    assert_eq!(sites.promote(&[]).json()["verified"], true);
+
+    // This is the state of a promotion that is killed after it has guarded the volume.
+    let keys = Keys::of(&sites.standby);
+    let promoted = String::from_utf8(keys.get(pitr_standby::state::KEY).unwrap()).unwrap();
+    let committed = promoted.replace(r#""promoted":"#, r#""committed":"#);
+    assert_ne!(committed, promoted);
+    let resume = || {
+        keys.put(
+            pitr_standby::state::KEY.to_owned(),
+            committed.clone().into_bytes(),
+        );
+        sites.promote(&[])
+    };
+    assert_eq!(resume().json()["verified"], true);
+
+    Client::of(&sites.standby).put(b"vol\xFDsetting", setting("/second").as_bytes());
+    let doubted = resume();
+    assert_eq!(doubted.code, 23, "{}", doubted.stderr);
+    assert!(
+        doubted.stdout.contains("a client has written"),
+        "{}",
+        doubted.stdout
+    );
+}
+
+#[test]
 fn a_volume_that_is_formatted_again_after_a_reload_is_refused_with_a_time_that_works() {
     let sites = Sites::start();
     let format = |id: &str| {

@@ -1,5 +1,6 @@
 //! Of the JuiceFS volumes that share a bucket, only the owner may delete objects. The others carry a [guard](pitr_volume::guard).
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -11,6 +12,8 @@ use pitr_volume::guard;
 use super::{Setting, all_volumes, get, no_such_volume, session_end, session_range, setting_key};
 use crate::cluster::Cluster;
 use crate::plural::counted;
+
+pub use pitr_volume::guard::all_keys as guard_keys;
 
 /// The result of [`take`].
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -24,27 +27,36 @@ pub struct Taken {
 /// Keeps the clients of a volume from deleting objects. A volume whose settings name no bucket shares nothing, and is left alone.
 pub async fn guard(cluster: &Cluster, volume: &str) -> Result<(), Failure> {
     let client = cluster.kv();
-    let pairs = guard_pairs(&client, volume, cluster.now().await?).await?;
+    let now = cluster.now().await?;
+    let mut values = Values::new();
+    for key in [
+        setting_key(volume),
+        guard::marker_key(volume),
+        guard::trash_key(volume),
+    ] {
+        let value = get(&client, &key, now).await?;
+        values.extend(value.map(|value| (key, value)));
+    }
+    let pairs = guard_pairs(volume, &values)?;
     if !pairs.is_empty() {
         client.put_restored(&pairs).await?;
     }
     Ok(())
 }
 
-/// Returns what [`guard()`] writes into a volume as it is at `at`.
-pub async fn guard_pairs(
-    client: &KvClient,
-    volume: &str,
-    at: Ts,
-) -> Result<Vec<(Bytes, Bytes)>, Failure> {
-    let setting = get(client, &setting_key(volume), at).await?;
-    let has_bucket = |setting: &Bytes| Setting::parse(setting).is_ok_and(|it| it.has_bucket());
-    let Some(setting) = setting.filter(has_bucket) else {
+/// Some keys of a volume with their values.
+pub type Values = BTreeMap<Bytes, Bytes>;
+
+/// Returns what [`guard()`] writes into a volume that has these values.
+pub fn guard_pairs(volume: &str, values: &Values) -> Result<Vec<(Bytes, Bytes)>, Failure> {
+    let has_bucket =
+        |setting: &&Bytes| Setting::parse(setting).is_ok_and(|setting| setting.has_bucket());
+    let Some(setting) = values.get(&setting_key(volume)).filter(has_bucket) else {
         return Ok(Vec::new());
     };
-    let marker = get(client, &guard::marker_key(volume), at).await?;
-    let trash = get(client, &guard::trash_key(volume), at).await?;
-    guard::pairs(volume, &setting, marker.as_deref(), trash.is_some()).map_err(Failure::internal)
+    let marker = values.get(&guard::marker_key(volume)).map(Bytes::as_ref);
+    let has_trash = values.contains_key(&guard::trash_key(volume));
+    guard::pairs(volume, setting, marker, has_trash).map_err(Failure::internal)
 }
 
 /// Whether a volume is a copy that may not delete objects.

@@ -52,6 +52,7 @@ pub(super) struct Start {
     pub fingerprint: String,
     pub accept_gaps: bool,
     pub accept_destroyed: bool,
+    /// Only older workers read it, and refuse a message without it.
     pub keep_counters: bool,
     /// Older workers ignore it, and read everything back.
     #[serde(default)]

@@ -242,7 +242,6 @@ impl Session<'_> {
             volumes: plan.volumes(),
             restored: plan.restored,
             ranges: plan.target_ranges(),
-            sets_counters: !start.keep_counters,
             stop: std::future::pending().boxed().shared(),
             stalls: self.stalls.clone(),
             state: Mutex::default(),

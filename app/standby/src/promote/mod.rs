@@ -15,7 +15,7 @@ mod reach;
 mod request;
 mod switchover;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -26,8 +26,8 @@ use pitr_format::Ts;
 use pitr_foundation::cluster::tidb;
 use pitr_foundation::ranges::{self, RawRange};
 use pitr_foundation::time::{self, Point, Shown};
-use pitr_volume::guard;
-use pitr_volume::ranges::{next_chunk_key, setting_key};
+use pitr_restore::juicefs_counters::{VolumeKeys, separation_keys};
+use pitr_volume::ranges::setting_key;
 use schemars::JsonSchema;
 use serde::Serialize;
 use tokio::time::{Instant, timeout};
@@ -218,16 +218,17 @@ impl Promoter<'_> {
         mut promotion: Promotion,
     ) -> Result<Promotion, Failure> {
         let state = self.seat.state();
-        let own_writes = state
-            .volumes
-            .keys()
-            .flat_map(|path| {
-                guard::all_keys(path)
-                    .into_iter()
-                    .chain([next_chunk_key(path)])
-            })
-            .map(|key| ranges::of_key(&key));
-        clients::check_versions(self.seat, &complement(own_writes.collect())).await?;
+        let now = self.seat.cluster.now().await?;
+        let mut own_writes = Vec::new();
+        for path in state.volumes.keys() {
+            let before = self.volume_keys(path, state.data.checked_until).await?;
+            let pairs = self
+                .volume_keys(path, now)
+                .await?
+                .own_pairs(path, &before)?;
+            own_writes.extend(pairs.iter().map(|(key, _)| ranges::of_key(key)));
+        }
+        clients::check_versions(self.seat, &complement(own_writes)).await?;
         let data = self.seat.state().data;
         let mut found = Vec::from_iter(data.doubt(Cause::Client).map(str::to_owned));
         if let (Some(origin), Some(proof)) = (&self.options.origin, &mut promotion.source) {
@@ -247,6 +248,17 @@ impl Promoter<'_> {
         found.retain(|doubt| !promotion.doubts.contains(doubt));
         promotion.doubts.extend(found);
         Ok(promotion)
+    }
+
+    async fn volume_keys(&self, volume: &str, at: Ts) -> Result<VolumeKeys, Failure> {
+        let mut values = BTreeMap::new();
+        for key in separation_keys(volume) {
+            let mut pages = self.seat.cluster.scan(ranges::of_key(&key), at);
+            while let Some(page) = pages.try_next().await? {
+                values.extend(page);
+            }
+        }
+        Ok(VolumeKeys { at, values })
     }
 
     /// Whether the standby has a key in a range now.
