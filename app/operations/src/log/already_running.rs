@@ -28,9 +28,11 @@ pub(super) async fn find(
         return Ok(None);
     };
     if let Some(difference) = compare_place(&task, request, &destination.backend) {
+        let name = storage::quoted(&task.name);
         return Err(refuse(&task, difference).action(advice![
             "to change that, run ",
-            NextCommand::log_stop(&task.name),
+            // The new log may have another archive or other keys, so the old one needs its last commits.
+            command!["log stop", Cluster, "--task-name {name}"],
             ", then run this command again"
         ]));
     }
