@@ -108,19 +108,35 @@ fn spellings(secret: &str) -> Vec<String> {
     all
 }
 
-/// Query parameters whose values are no secret; everything else is hidden, so that a parameter
-/// nobody thought of does not leak.
-const HARMLESS: [&str; 9] = [
+/// The options of storage and key URLs that may be shown. All others are hidden, so that an unforeseen one does not leak.
+const PUBLIC_OPTIONS: [&str; 17] = [
     "access-tier",
     "account-name",
+    "acl",
     "ca-path",
+    "credentials",
+    "credentials-file",
     "endpoint",
-    "region",
+    "external-id",
     "force-path-style",
+    "object-lock-enabled",
+    "predefined-acl",
     "provider",
-    "storage-class",
+    "region",
+    "role-arn",
     "sse",
+    "sse-kms-key-id",
+    "storage-class",
 ];
+
+/// Returns whether an option of a URL may be shown. `name` and `value` are decoded.
+pub fn is_public_option(name: &str, value: &str) -> bool {
+    let name = name.to_ascii_lowercase().replace('_', "-");
+    // An endpoint can have a password or a signature, a mistyped separator leaves the next option in the value, and the content of a key
+    // file may stand in place of its path.
+    let may_have_secret = value.contains(['@', '?', '=', ';', '&', '{', '"', '\n']);
+    PUBLIC_OPTIONS.contains(&name.as_str()) && !may_have_secret
+}
 
 /// The URL with user, password and all query values but known harmless ones hidden. What is not a
 /// URL is cut after its scheme, because nobody can say where its secrets are.
@@ -142,8 +158,7 @@ pub fn redact_url(url: &str) -> String {
     let query = parsed
         .query_pairs()
         .map(|(key, value)| {
-            // A value that is itself a URL with a query could hold anything.
-            let shown = HARMLESS.contains(&key.as_ref()) && !value.contains(['@', '?', '&']);
+            let shown = is_public_option(&key, &value);
             (
                 key.into_owned(),
                 if shown {
@@ -205,13 +220,14 @@ mod tests {
         #[test]
         fn a_secret_never_survives_in_any_secret_place(
             key in "[a-z-]{1,12}",
-            place in 0..4usize,
+            place in 0..5usize,
         ) {
-            prop_assume!(!HARMLESS.contains(&key.as_str()));
+            prop_assume!(!PUBLIC_OPTIONS.contains(&key.as_str()));
             let url = match place {
                 0 => format!("s3://b/p?{key}=canary42"),
                 1 => format!("s3://b/p?region=x&{key}=canary42&z=1"),
                 2 => format!("s3://canary42@b/p?{key}=1"),
+                3 => format!("s3://b/p?region=x;{key}=canary42"),
                 _ => "s3://u:canary42@b/p#canary42".to_owned(),
             };
             prop_assert!(!redact_url(&url).contains("canary42"));

@@ -36,11 +36,17 @@ impl ArgumentSecrets {
                 found.push((format!("{user}@"), "redacted@".to_owned()));
             }
             for parameter in query.split('&') {
-                if let Some((name, value)) = parameter.split_once('=')
-                    && !value.is_empty()
-                    && is_secret(name)
-                {
+                let Some((name, value)) = parameter.split_once('=') else {
+                    continue;
+                };
+                if !value.is_empty() && is_secret(name) {
                     found.push((parameter.to_owned(), format!("{name}=redacted")));
+                } else if value
+                    .rsplit_once('=')
+                    .is_some_and(|(names, _)| is_secret(names))
+                {
+                    // A mistyped separator has left the next parameter in the value, which errors quote alone.
+                    found.push((value.to_owned(), "redacted".to_owned()));
                 }
             }
         }
@@ -79,6 +85,10 @@ mod tests {
             ),
             ("tikv://pd/v?key=/k.pem", "tikv://pd/v?key=/k.pem"),
             ("s3:/b?session-token=t", "s3:/b?session-token=redacted"),
+            (
+                "s3://b?region=r;secret-access-key=s",
+                "s3://b?region=redacted",
+            ),
             ("token=1", "token=1"),
             ("vol:/a@b", "vol:/a@b"),
         ] {

@@ -8,28 +8,9 @@ use pitr_proto::backup::{StorageBackend, StreamBackupTaskInfo};
 use pitr_proto::encryptionpb::{MasterKey, master_key};
 use pitr_storage::Location;
 use pitr_storage::cloud::has_credentials;
+use pitr_storage::redact::is_public_option;
 use url::form_urlencoded::{byte_serialize, parse};
 
-/// The options of storage and key URLs that may be printed. An option that is not listed may be a secret.
-const PUBLIC_OPTIONS: [&str; 17] = [
-    "access-tier",
-    "account-name",
-    "acl",
-    "ca-path",
-    "credentials",
-    "credentials-file",
-    "endpoint",
-    "external-id",
-    "force-path-style",
-    "object-lock-enabled",
-    "predefined-acl",
-    "provider",
-    "region",
-    "role-arn",
-    "sse",
-    "sse-kms-key-id",
-    "storage-class",
-];
 const KEY_FLAGS: [&str; 4] = [
     "master-key",
     "master-key-crypter-method",
@@ -91,12 +72,8 @@ fn without_secrets(url: &str) -> String {
     let url = url.split('#').next().unwrap_or_default();
     let (place, query) = url.split_once('?').unwrap_or((url, ""));
     let is_public = |option: &&str| {
-        let (name, value) = option.split_once('=').unwrap_or((option, ""));
-        let name = name.to_ascii_lowercase().replace('_', "-");
-        // An endpoint can have a password or a signature, and a mistyped separator leaves the next option in the value.
-        let has_secret = value.contains('=')
-            || parse(value.as_bytes()).any(|(text, _)| text.contains(['@', '?', '=', ';', '&']));
-        PUBLIC_OPTIONS.contains(&name.as_str()) && !has_secret
+        let decoded = parse(option.as_bytes()).next();
+        decoded.is_some_and(|(name, value)| is_public_option(&name, &value))
     };
     let options: Vec<_> = query.split('&').filter(is_public).collect();
     if options.is_empty() {
