@@ -52,7 +52,16 @@ class KeysInTheEnvironment(unittest.TestCase):
         Sidecar(self.place, self.cluster, self.url).log_start()
         self.set_environment(AWS_SESSION_TOKEN="token")
         self.serve(SEND)
-        wait_until("the cluster is protected", 600, lambda: "protected: yes" in self.status())
-        for _ in range(3):
-            self.place.tikv_pitr("log", "flush", "-u", self.cluster.pd)
-            self.assertNotIn(b"own-secret", self.task())
+        self.check_withheld(b"own-secret")
+
+    def test_a_task_that_sidecars_write_does_not_get_the_keys_of_a_url(self) -> None:
+        Sidecar(self.place, self.cluster, self.url).log_start()
+        config = self.place.path("spare.toml")
+        config.write_text(f'pd-endpoints = ["{self.cluster.pd}"]\nsource = "builtin"\nstatus-addr = "127.0.0.1:0"\n')
+        self.place.spawn("sidecar", Sidecar.program, "serve", "--config", config, "-s", self.bucket.url)
+        self.check_withheld(b"dummy")
+
+    def check_withheld(self, secret: bytes) -> None:
+        log = self.place.path("sidecar.log")
+        wait_until("`serve` has decided", 600, lambda: "gets no credentials" in log.read_text() or secret in self.task())
+        self.assertNotIn(secret, self.task())

@@ -1,7 +1,7 @@
 //! Pauses that nobody asked for: what a failure paused is tried again as long as that can help, and
 //! what lags too much holds GC no longer.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -20,6 +20,9 @@ use crate::command::tikv_pitr;
 use crate::pauses::Keys;
 use crate::system::{Client, Cluster, Sidecar, Storage, wait_until};
 use crate::troubles::run_gc;
+
+/// When a failure that paused a task is tried again for the first time.
+const FIRST_ATTEMPT: Duration = Duration::from_secs(20);
 
 /// The value of a pause key as TiKV writes it when its storage fails.
 fn pause_of_tikv() -> Vec<u8> {
@@ -82,6 +85,7 @@ fn a_pause_that_nobody_asked_for_is_ended_also_where_gc_has_removed_history() {
     let passed = client.now();
     covers("passed", passed);
     run_gc(&cluster, passed);
+    let before_pause = Instant::now();
     keys.put(keys::pause("passed"), pause_of_tikv());
     let paused = checkpoint(&cluster, "gone");
     assert!(paused < passed);
@@ -91,6 +95,7 @@ fn a_pause_that_nobody_asked_for_is_ended_also_where_gc_has_removed_history() {
     wait_until("the pause is ended", || {
         keys.get(&keys::pause("passed")).is_none()
     });
+    assert!(before_pause.elapsed() >= FIRST_ATTEMPT, "it is too early");
     for name in ["passed", "gone", "lagged"] {
         covers(name, written);
     }

@@ -43,6 +43,7 @@ pub(super) fn watch(
         delivered: None,
         last_check: None,
         switched: None,
+        has_withheld: false,
     };
     Some(BackgroundTask::spawn(watcher.run()))
 }
@@ -58,6 +59,8 @@ struct Watcher {
     last_check: Option<(Instant, Option<Ts>)>,
     /// When the task got new credentials, until its checkpoint has passed that time.
     switched: Option<Ts>,
+    /// Whether it was logged that a task without credentials stays so.
+    has_withheld: bool,
 }
 
 impl Watcher {
@@ -129,6 +132,12 @@ impl Watcher {
         };
 
         if renewal.is_premature(&self.cluster, request).await? {
+            if !std::mem::replace(&mut self.has_withheld, true) {
+                tracing::info!(
+                    task = task.name,
+                    "the task gets no credentials while the stores work without them"
+                );
+            }
             return Ok(());
         }
         if self.delivered == Some(renewal.storage()) {
