@@ -86,7 +86,7 @@ pub use batch::{RecordBatch, RecordRef};
 pub use class::Class;
 pub use key::{EncodedKey, KeyError, VersionedKey};
 pub use kv::{Cf, KvRecord, OpKind};
-pub use range::EncodedRange;
+pub use range::{EncodedRange, RawRange};
 pub use ts::Ts;
 
 #[cfg(doctest)]

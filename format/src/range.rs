@@ -7,6 +7,9 @@ use bytes::Bytes;
 use crate::EncodedKey;
 use crate::key::first_user_key;
 
+/// User keys from the first, inclusive, to the second, exclusive. An empty end is unbounded.
+pub type RawRange = (Bytes, Bytes);
+
 /// `[start, end)` over encoded keys without ts; an empty start is the smallest key, an empty end
 /// is unbounded.
 #[derive(Clone, PartialEq, Eq, Hash, Default)]

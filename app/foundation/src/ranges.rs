@@ -7,8 +7,7 @@ use pitr_format::{EncodedKey, EncodedRange, VersionedKey};
 
 use crate::plural::counted;
 
-/// A half-open range of raw keys `[start, end)`.
-pub type RawRange = (Bytes, Bytes);
+pub use pitr_format::RawRange;
 
 /// The end of "everything": above every key that a client may reasonably write.
 pub const EVERYTHING_END: [u8; 32] = [0xFF; 32];

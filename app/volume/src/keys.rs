@@ -2,7 +2,7 @@
 //!
 //! Layout: juicedata/juicefs `pkg/meta/{tkv,interface}.go`. Inodes are little endian in keys and big endian in values.
 
-use crate::ranges::{self, KeyRange, key_of, with_prefix};
+use crate::ranges::{self, RawRange, key_of, with_prefix};
 use crate::slices::Slice;
 
 /// The folder that everything is in.
@@ -102,7 +102,7 @@ fn inode_key(volume: &str, inode: u64, rest: &[u8]) -> Vec<u8> {
 }
 
 /// All keys of a file or folder.
-pub fn range_of_inode(volume: &str, inode: u64) -> KeyRange {
+pub fn range_of_inode(volume: &str, inode: u64) -> RawRange {
     with_prefix(&inode_key(volume, inode, b""))
 }
 
@@ -117,12 +117,12 @@ pub fn entry_key(volume: &str, folder: u64, name: &[u8]) -> Vec<u8> {
 }
 
 /// The keys of all names in a folder.
-pub fn entry_range(volume: &str, folder: u64) -> KeyRange {
+pub fn entry_range(volume: &str, folder: u64) -> RawRange {
     with_prefix(&inode_key(volume, folder, b"D"))
 }
 
 /// The keys that [`counter`]s of the names of a file with hard links have, one for each folder.
-pub fn parent_range(volume: &str, inode: u64) -> KeyRange {
+pub fn parent_range(volume: &str, inode: u64) -> RawRange {
     with_prefix(&inode_key(volume, inode, b"P"))
 }
 
@@ -132,7 +132,7 @@ pub fn link_key(volume: &str, inode: u64) -> Vec<u8> {
 }
 
 /// The keys of the chunks of a file.
-pub fn chunk_range(volume: &str, inode: u64) -> KeyRange {
+pub fn chunk_range(volume: &str, inode: u64) -> RawRange {
     with_prefix(&inode_key(volume, inode, b"C"))
 }
 
@@ -142,7 +142,7 @@ pub fn chunk_index(key: &[u8]) -> Option<u32> {
 }
 
 /// The keys of extended attributes. The name of each follows the first key of the range.
-pub fn extended_attribute_range(volume: &str, inode: u64) -> KeyRange {
+pub fn extended_attribute_range(volume: &str, inode: u64) -> RawRange {
     with_prefix(&inode_key(volume, inode, b"X"))
 }
 

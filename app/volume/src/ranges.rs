@@ -8,8 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use pitr_format::key::prefix_end;
 
-/// User keys from the first, inclusive, to the second, exclusive.
-pub type KeyRange = (Bytes, Bytes);
+pub use pitr_format::RawRange;
 
 /// Between the path of a volume and a record of it.
 pub const SEPARATOR: u8 = 0xFD;
@@ -19,16 +18,16 @@ pub const SETTING: &[u8] = b"setting";
 const NEXT_CHUNK: &[u8] = b"CnextChunk";
 
 /// The keys of the volume at this path.
-pub fn range_of(volume: &str) -> KeyRange {
+pub fn range_of(volume: &str) -> RawRange {
     with_prefix(&[volume.as_bytes(), &[SEPARATOR]].concat())
 }
 
 /// The keys of all files and folders of a volume.
-pub fn inode_range(volume: &str) -> KeyRange {
+pub fn inode_range(volume: &str) -> RawRange {
     with_prefix(&key_of(volume, b"A"))
 }
 
-pub(crate) fn with_prefix(prefix: &[u8]) -> KeyRange {
+pub(crate) fn with_prefix(prefix: &[u8]) -> RawRange {
     let end = prefix_end(prefix).unwrap_or_default();
     (Bytes::copy_from_slice(prefix), end.into())
 }
@@ -80,17 +79,17 @@ pub fn next_chunk_key(volume: &str) -> Bytes {
 }
 
 /// The keys of the counters of a volume.
-pub fn counter_range(volume: &str) -> KeyRange {
+pub fn counter_range(volume: &str) -> RawRange {
     with_prefix(&key_of(volume, b"C"))
 }
 
 /// The keys of the sessions of a volume: one for each client that has mounted it for writing.
-pub fn session_range(volume: &str) -> KeyRange {
+pub fn session_range(volume: &str) -> RawRange {
     with_prefix(&key_of(volume, b"SE"))
 }
 
 /// The keys of the slices that compactions have replaced, and that JuiceFS retains for as long as its trash.
-pub fn delayed_slice_range(volume: &str) -> KeyRange {
+pub fn delayed_slice_range(volume: &str) -> RawRange {
     with_prefix(&key_of(volume, b"L"))
 }
 

@@ -11,8 +11,7 @@ use crate::damage::Damage;
 use crate::fetch::FetchError;
 use crate::open::Archive;
 
-/// A half-open range of user keys.
-pub type RawRange = (Bytes, Bytes);
+pub use pitr_format::RawRange;
 
 /// The content of [`SNAPSHOT_HEAD`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

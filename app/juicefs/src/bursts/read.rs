@@ -13,7 +13,7 @@ use pitr_foundation::time;
 use pitr_operations::past::PastData;
 use pitr_volume::keys::{self, Kind, ROOT_INODE};
 use pitr_volume::path::VolumePath;
-use pitr_volume::ranges::{KeyRange, inode_range};
+use pitr_volume::ranges::{RawRange, inode_range};
 
 use super::activity::Activity;
 use super::collector::{Collector, Purpose};
@@ -178,7 +178,7 @@ impl Reader<'_> {
         &self,
         mut collector: Collector,
         mut inodes: Vec<u64>,
-        range: fn(&str, u64) -> KeyRange,
+        range: fn(&str, u64) -> RawRange,
     ) -> Result<Collector, Failure> {
         inodes.sort_unstable_by_key(|inode| inode.swap_bytes());
         for part in inodes.chunks(INODES_PER_SCAN) {
@@ -188,7 +188,7 @@ impl Reader<'_> {
         Ok(collector)
     }
 
-    async fn scan(&self, collector: Collector, ranges: &[KeyRange]) -> Result<Collector, Failure> {
+    async fn scan(&self, collector: Collector, ranges: &[RawRange]) -> Result<Collector, Failure> {
         if collector.is_full() {
             return Ok(collector);
         }
@@ -220,7 +220,7 @@ fn undo_folders_above<'a>(paths: &[Vec<&'a [u8]>]) -> Vec<Vec<&'a [u8]>> {
 }
 
 /// The attributes of an inode, and the folders of its hard links.
-fn range_of_parents(volume: &str, inode: u64) -> KeyRange {
+fn range_of_parents(volume: &str, inode: u64) -> RawRange {
     let (_, end) = keys::parent_range(volume, inode);
     (keys::attributes_key(volume, inode).into(), end)
 }

@@ -6,7 +6,7 @@ use pitr_failure::Failure;
 use pitr_format::{EncodedRange, Ts};
 use pitr_volume::keys::{self, Key, Kind};
 use pitr_volume::path::{self, VolumePath};
-use pitr_volume::ranges::KeyRange;
+use pitr_volume::ranges::RawRange;
 
 use super::lifetimes::Lifetime;
 use super::tree::Tree;
@@ -29,7 +29,7 @@ impl<'a> Tree<'a> {
         // All forms begin alike, up to the letter that has the first accent.
         let ascii = decomposed.iter().take_while(|byte| byte.is_ascii()).count();
         let prefix = &decomposed[..ascii.saturating_sub(1)];
-        let range: KeyRange = (
+        let range: RawRange = (
             keys::entry_key(&self.volume, folder.inode, prefix).into(),
             keys::entry_key(&self.volume, folder.inode, &[prefix, b"\xFF"].concat()).into(),
         );

@@ -10,7 +10,7 @@ use pitr_operations::past::scan::{Entry, Scan};
 use pitr_volume::acl;
 use pitr_volume::keys::{self, Attributes, Key, Kind, ROOT_INODE, TRASH_INODE};
 use pitr_volume::path::VolumePath;
-use pitr_volume::ranges::{KeyRange, setting_key};
+use pitr_volume::ranges::{RawRange, setting_key};
 use pitr_volume::setting::Setting;
 
 use super::{MAX_DEPTH, damaged};
@@ -303,7 +303,7 @@ impl<'a> Tree<'a> {
         }
     }
 
-    pub(super) fn scan(&self, ranges: &[KeyRange]) -> Scan<'a, 1> {
+    pub(super) fn scan(&self, ranges: &[RawRange]) -> Scan<'a, 1> {
         self.data.scan(ranges, self.at)
     }
 

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use pitr_format::RawRange;
 use pitr_format::key::first_user_key;
 use pitr_format::{EncodedRange, Ts};
 
@@ -17,9 +18,6 @@ use super::error::KvError;
 use super::scan::KvClient;
 use super::visit::{RegionVisit, Visited};
 use crate::pd::Region;
-
-/// Client keys; an empty end is unbounded.
-type Range = (Bytes, Bytes);
 
 /// The time that a store may take for its next region.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
@@ -34,7 +32,7 @@ pub enum Change {
 }
 
 /// Returns the parts of the key space that none of the ranges covers, in ascending order.
-pub fn complement(mut ranges: Vec<Range>) -> Vec<Range> {
+pub fn complement(mut ranges: Vec<RawRange>) -> Vec<RawRange> {
     ranges.sort();
     let (mut holes, mut covered) = (Vec::new(), Bytes::new());
     for (start, end) in ranges {
@@ -57,7 +55,7 @@ impl KvClient {
     /// Regions with a RawKV key as a bound are scanned instead, and any newer record or any lock counts there.
     pub async fn find_change(
         &self,
-        keys: &[Range],
+        keys: &[RawRange],
         after: Ts,
         until: Ts,
     ) -> Result<Option<Change>, KvError> {
@@ -142,7 +140,7 @@ impl KvClient {
 mod tests {
     use super::*;
 
-    fn ranges(text: &'static str) -> Vec<Range> {
+    fn ranges(text: &'static str) -> Vec<RawRange> {
         text.split_whitespace()
             .filter_map(|range| range.split_once('-'))
             .map(|(start, end)| (start.into(), end.into()))
