@@ -11,6 +11,7 @@
 mod clock;
 mod env;
 pub mod metrics;
+mod pacer;
 mod random;
 #[doc(hidden)]
 pub mod secret_file;
@@ -19,6 +20,7 @@ mod wait;
 
 pub use clock::{Clock, Sleep, SystemClock};
 pub use env::Env;
+pub use pacer::{Pacer, time_at_rate};
 pub use random::{Random, SystemRandom};
 pub use spawn::{Spawn, Step, SystemSpawner, Worker, unblock};
 pub use wait::{back_off, back_off_as_asked, within};

@@ -5,17 +5,16 @@ use std::io::Write as _;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 use pitr_archive::fetch::{ATTEMPTS, FetchError, get};
 use pitr_archive::stored::{PIECE, PieceSink, StoredObject};
 use pitr_archive::{Damage, Env};
+use pitr_env::Pacer;
 use pitr_failure::{Code, Exit, Failure};
 use pitr_format::seal::SealPart;
 use pitr_storage::{MAX_BUFFERED, Payload, Segment, SharedStorage, StorageError, StorageErrorKind};
-use tokio::time::{Instant, sleep_until};
 
 /// What a copy or a repair may use.
 #[derive(Clone)]
@@ -118,8 +117,7 @@ pub(crate) struct Transfer {
     pub to: SharedStorage,
     pub options: Options,
     pub progress: Arc<Progress>,
-    /// When everything that was read so far is within the rate limit.
-    paid_until: Mutex<Instant>,
+    pacer: Mutex<Pacer>,
 }
 
 impl Transfer {
@@ -135,7 +133,7 @@ impl Transfer {
             to,
             options,
             progress,
-            paid_until: Mutex::new(Instant::now()),
+            pacer: Mutex::default(),
         }
     }
 
@@ -290,13 +288,13 @@ impl Transfer {
         if self.options.bytes_per_second == 0 {
             return;
         }
-        let until = {
-            let mut paid_until = self.paid_until.lock();
-            *paid_until = Instant::now().max(*paid_until)
-                + Duration::from_secs_f64(bytes as f64 / self.options.bytes_per_second as f64);
-            *paid_until
-        };
-        sleep_until(until).await;
+        let clock = &self.options.env.clock;
+        let now = clock.now();
+        let period = self
+            .pacer
+            .lock()
+            .reserve(now, bytes, self.options.bytes_per_second);
+        clock.sleep(period.end - now).await;
     }
 
     fn disk_failure(&self, error: &std::io::Error) -> Failure {

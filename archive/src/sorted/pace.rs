@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use pitr_env::Clock;
+use pitr_env::{Clock, time_at_rate};
 
 /// What the work may take. Zero: as much as there is.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -29,12 +29,8 @@ impl Limits {
             0 | 100.. => Duration::ZERO,
             percent => step.took * 100 / percent,
         };
-        let per_second = |amount: u64, limit: u64| match limit {
-            0 => Duration::ZERO,
-            limit => Duration::from_secs_f64(amount as f64 / limit as f64),
-        };
-        let bytes = per_second(step.bytes, self.bytes_per_second);
-        let requests = per_second(step.requests, self.requests_per_second.into());
+        let bytes = time_at_rate(step.bytes, self.bytes_per_second);
+        let requests = time_at_rate(step.requests, self.requests_per_second.into());
         cpu.max(bytes).max(requests)
     }
 }

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use pitr_env::Clock;
+use pitr_env::{Clock, Pacer};
 use pitr_proto::import_sstpb::SetDownloadSpeedLimitRequest;
 
 /// Bytes are granted for this long at a time, so that a new limit is felt soon.
@@ -26,8 +26,7 @@ pub(super) struct SpeedLimits {
 #[derive(Default)]
 struct State {
     tasks: HashMap<String, Limit>,
-    /// Moment of the clock when the bytes that were granted so far have been paid for.
-    paid: Option<Duration>,
+    pacer: Pacer,
 }
 
 struct Limit {
@@ -95,11 +94,7 @@ impl SpeedLimits {
                     return;
                 };
                 let granted = left.min((rate as u128 * QUANTUM.as_millis() / 1000).max(1) as u64);
-                let takes = Duration::from_secs_f64(granted as f64 / rate as f64);
-                let begin = state.paid.unwrap_or(now).max(now);
-                let due = begin + takes;
-                state.paid = Some(due);
-                (granted, due)
+                (granted, state.pacer.reserve(now, granted, rate).end)
             };
             left -= granted;
             self.clock.sleep(due.saturating_sub(self.clock.now())).await;
@@ -112,7 +107,7 @@ impl State {
         self.forget_expired(now);
         let limit = self.tasks.values().map(|l| l.bytes_per_second).min();
         if limit.is_none() {
-            self.paid = None;
+            self.pacer = Pacer::default();
         }
         limit
     }

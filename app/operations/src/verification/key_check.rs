@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use pitr_env::time_at_rate;
 use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
 use pitr_format::catalog::upkeep::KeyCheck;
@@ -134,7 +135,7 @@ async fn scan(cluster: &Cluster, keys: Vec<RawRange>, at: Ts) -> Result<QuickDig
                 digest.add(key, value);
                 bytes += key.len() + value.len();
             }
-            sleep_until(requested + Duration::from_secs_f64(bytes as f64 / SCAN_RATE as f64)).await;
+            sleep_until(requested + time_at_rate(bytes as u64, SCAN_RATE)).await;
             requested = Instant::now();
         }
     }

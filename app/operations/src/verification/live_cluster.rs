@@ -2,11 +2,12 @@
 
 use std::cmp::Ordering;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
+use parking_lot::Mutex;
 use pitr_cluster::kv::KvClient;
+use pitr_env::Pacer;
 use pitr_failure::{Code, Failure};
 use pitr_format::digest::QuickDigest;
 use pitr_format::{EncodedKey, EncodedRange, Ts, tidb_keys};
@@ -54,8 +55,8 @@ pub(super) struct LiveCluster {
     cluster: Cluster,
     client: KvClient,
     at: Ts,
-    /// The rate of an audit, and the lock that its partitions take turns to wait under.
-    audit_rate: Option<tokio::sync::Mutex<u64>>,
+    /// Limits all partitions of an audit together.
+    audit_pacer: Option<Mutex<Pacer>>,
     ignores_new_indexes: bool,
     /// Read when the first range differs.
     schemas: OnceCell<Arc<Schemas>>,
@@ -63,12 +64,11 @@ pub(super) struct LiveCluster {
 
 impl LiveCluster {
     pub fn new(live: Live<'_>, at: Ts) -> Self {
-        let audit_rate = live.is_audit().then(|| SCAN_RATE.into());
         LiveCluster {
             cluster: live.cluster().clone(),
             client: live.cluster().kv(),
             at,
-            audit_rate,
+            audit_pacer: live.is_audit().then(Mutex::default),
             ignores_new_indexes: matches!(live, Live::AfterIndexBuilds(_)),
             schemas: OnceCell::new(),
         }
@@ -76,10 +76,10 @@ impl LiveCluster {
 
     /// Waits until an audit may read so many more bytes.
     pub async fn pace(&self, env: &Env, bytes: u64) {
-        if let Some(rate) = &self.audit_rate {
-            let rate = rate.lock().await;
-            let pause = Duration::from_secs_f64(bytes as f64 / (*rate).max(1) as f64);
-            env.clock.sleep(pause).await;
+        if let Some(pacer) = &self.audit_pacer {
+            let now = env.clock.now();
+            let period = pacer.lock().reserve(now, bytes, SCAN_RATE);
+            env.clock.sleep(period.end - now).await;
         }
     }
 
@@ -152,7 +152,7 @@ impl LiveCluster {
     }
 
     async fn read_schemas(&self) -> Result<Arc<Schemas>, Failure> {
-        if self.audit_rate.is_none() || self.client.tidb_schema().await?.is_none() {
+        if self.audit_pacer.is_none() || self.client.tidb_schema().await?.is_none() {
             return Ok(Arc::default());
         }
 

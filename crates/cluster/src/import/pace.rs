@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use pitr_env::{Pacer, time_at_rate};
 use tokio::time::{Instant, sleep_until};
 
 /// One rate for every store.
@@ -13,15 +14,17 @@ use tokio::time::{Instant, sleep_until};
 pub(super) struct Pace {
     /// 0 = no limit; may change at any time.
     bytes_per_second: Arc<AtomicU64>,
-    /// From when on each store may be sent more.
-    free_at: Mutex<BTreeMap<u64, Instant>>,
+    stores: Mutex<BTreeMap<u64, Pacer>>,
+    /// The origin of their clock.
+    created: Instant,
 }
 
 impl Pace {
     pub fn new(bytes_per_second: Arc<AtomicU64>) -> Self {
         Pace {
             bytes_per_second,
-            free_at: Mutex::default(),
+            stores: Mutex::default(),
+            created: Instant::now(),
         }
     }
 
@@ -32,19 +35,15 @@ impl Pace {
 
     /// When they may go.
     fn turn(&self, store_id: u64, bytes: u64, now: Instant) -> Instant {
-        let mut free_at = self.free_at.lock();
-        let at = free_at.entry(store_id).or_insert(now);
-        let turn = now.max(*at);
-        *at = turn + self.takes(bytes);
-        turn
+        let rate = self.bytes_per_second.load(Relaxed);
+        let mut stores = self.stores.lock();
+        let pacer = stores.entry(store_id).or_default();
+        self.created + pacer.reserve(now - self.created, bytes, rate).start
     }
 
     /// How long so many bytes take alone.
     pub fn takes(&self, bytes: u64) -> Duration {
-        match self.bytes_per_second.load(Relaxed) {
-            0 => Duration::ZERO,
-            rate => Duration::from_secs_f64(bytes as f64 / rate as f64),
-        }
+        time_at_rate(bytes, self.bytes_per_second.load(Relaxed))
     }
 }
 
