@@ -132,8 +132,12 @@ const PUBLIC_OPTIONS: [&str; 17] = [
 /// Returns whether an option of a URL may be shown. `name` and `value` are decoded.
 pub fn is_public_option(name: &str, value: &str) -> bool {
     let name = name.to_ascii_lowercase().replace('_', "-");
-    // An endpoint can have a password or a signature, a mistyped separator leaves the next option in the value, and the content of a key
-    // file may stand in place of its path.
+    // A user may have typed the credentials themselves in place of their file.
+    let is_path = value.starts_with('/') || value.ends_with(".json");
+    if name.starts_with("credentials") && !is_path {
+        return false;
+    }
+    // An endpoint can have a password or a signature, and a mistyped separator leaves the next option in the value.
     let may_have_secret = value.contains(['@', '?', '=', ';', '&', '{', '"', '\n']);
     PUBLIC_OPTIONS.contains(&name.as_str()) && !may_have_secret
 }
@@ -208,6 +212,15 @@ mod tests {
         assert_eq!(scrub("Bearer tokens: none", &[]), "Bearer redacted none");
         let from_a_file = Secret::new("canary42\n".to_owned());
         assert_eq!(scrub("no key canary42", &[from_a_file]), "no key redacted");
+    }
+
+    #[test]
+    fn credentials_in_place_of_their_file_are_hidden() {
+        for name in ["credentials", "CREDENTIALS", "credentials-file"] {
+            assert!(!redact_url(&format!("s3://b?{name}=id:canary42")).contains("canary42"));
+            assert!(is_public_option(name, "/etc/account"));
+            assert!(is_public_option(name, "account.json"));
+        }
     }
 
     #[test]
