@@ -6,9 +6,9 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use async_trait::async_trait;
 use pitr_archive::Env;
+use pitr_archive::coverage::Completeness;
 use pitr_operations::snapshot::derived_snapshot;
 use pitr_storage::{SharedStorage, open_url};
-use pitr_timeline::completeness::Verdict;
 use pitr_timeline::{LogSource, Timeline};
 
 use crate::Result;
@@ -74,7 +74,7 @@ async fn measure(day: u64, rows: u64, storage: SharedStorage) -> Result<()> {
     if plan
         .log
         .as_ref()
-        .is_none_or(|log| log.completeness.verdict() != Verdict::Proven)
+        .is_none_or(|log| log.completeness.verdict() != Completeness::Proven)
     {
         return Err(format!("the log of {day} days is not proven").into());
     }

@@ -50,6 +50,8 @@ pub mod r_keys;
 pub mod range;
 pub mod record;
 #[doc(hidden)]
+pub mod redact;
+#[doc(hidden)]
 pub mod seal;
 mod sealed;
 #[doc(hidden)]

@@ -10,6 +10,22 @@ use crate::key::first_user_key;
 /// User keys from the first, inclusive, to the second, exclusive. An empty end is unbounded.
 pub type RawRange = (Bytes, Bytes);
 
+/// The end of "everything": above every key that a client may reasonably write.
+pub const EVERYTHING_END: [u8; 32] = [0xFF; 32];
+
+/// Whether all keys lie in the range.
+pub fn is_everything((start, end): &RawRange) -> bool {
+    start.is_empty() && (end.is_empty() || end[..] == EVERYTHING_END)
+}
+
+/// Whether a key lies in one of `ranges` and in `range`. Here an empty end is no bound.
+pub fn overlap(ranges: &[RawRange], range: &RawRange) -> bool {
+    let ends_before = |end: &Bytes, start: &Bytes| !end.is_empty() && end <= start;
+    ranges
+        .iter()
+        .any(|(start, end)| !ends_before(end, &range.0) && !ends_before(&range.1, start))
+}
+
 /// `[start, end)` over encoded keys without ts; an empty start is the smallest key, an empty end
 /// is unbounded.
 #[derive(Clone, PartialEq, Eq, Hash, Default)]

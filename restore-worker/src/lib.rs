@@ -6,7 +6,7 @@
 //!
 //! | module | step |
 //! |---|---|
-//! | `point` | chooses the snapshot for a point in time, and has `pitr-archive` plan and judge the log since |
+//! | `open` | chooses the snapshot for a point in time, and has `pitr-archive` plan and judge the log since |
 //! | `partition` | which keys are restored together |
 //! | `filter`, `rewrite` | which records, under which key |
 //! | `join` | write records with their values, key by key |
@@ -64,9 +64,9 @@ mod expect;
 pub mod filter;
 #[doc(hidden)]
 pub mod join;
-mod partition;
 #[doc(hidden)]
-pub mod point;
+pub mod open;
+mod partition;
 #[doc(hidden)]
 pub mod reader;
 #[doc(hidden)]
@@ -87,7 +87,6 @@ pub use pitr_archive::{
     Archive, ArchiveError, Damage, DamageKind, Plan, PlanError, VerifyReport, Window, verdict,
 };
 pub use pitr_env::Env;
-pub use point::{PointPlan, plan_point};
 pub use restore::{Progress, Report, RestoreError, RestoreOptions, RestoreSource, restore};
 pub use rewrite::Rewrite;
 pub use state::State;

@@ -26,6 +26,10 @@ pub struct NewestVersion<'a> {
     pub encoded_key: &'a [u8],
     /// `None` for a deletion, which is read only with [`Versions::All`](crate::join::Versions::All).
     pub value: Option<&'a [u8]>,
+    /// The start of the transaction that wrote it.
+    pub start_ts: Ts,
+    /// The commit of that transaction.
+    pub commit_ts: Ts,
     /// The size of all selected records of the key.
     pub record_bytes: u64,
     /// The digest of those records.
@@ -73,6 +77,8 @@ impl<'a> PartitionReader<'a> {
                 key: &self.user_key,
                 encoded_key: self.join.key(),
                 value: (current.newest != Newest::Deletion).then_some(&current.value),
+                start_ts: current.start_ts,
+                commit_ts: current.commit_ts,
                 record_bytes: current.bytes,
                 records: current.digest,
             });
@@ -110,14 +116,16 @@ enum Newest {
     Absent,
     Deletion,
     ShortValue,
-    /// The value is in the other column family, at this start ts.
-    LongValue(Ts),
+    /// The value is in the other column family.
+    LongValue,
 }
 
 /// Collects the records of one key.
 #[derive(Default)]
 struct KeyRecords {
     newest: Newest,
+    start_ts: Ts,
+    commit_ts: Ts,
     value: Vec<u8>,
     keeps_value: bool,
     bytes: u64,
@@ -132,14 +140,16 @@ impl KeyRecords {
         self.digest = RecordDigest::default();
     }
 
-    fn take_newest(&mut self, write: &WriteView<'_>) {
+    fn take_newest(&mut self, write: &WriteView<'_>, commit_ts: Ts) {
+        self.start_ts = write.start_ts;
+        self.commit_ts = commit_ts;
         self.newest = match write.short_value {
             _ if write.kind != WriteType::Put => Newest::Deletion,
             Some(value) => {
                 self.value.extend_from_slice(value);
                 Newest::ShortValue
             }
-            None => Newest::LongValue(write.start_ts),
+            None => Newest::LongValue,
         };
     }
 }
@@ -152,10 +162,10 @@ impl RecordSink for KeyRecords {
             _ if !self.keeps_value => {}
             (Cf::Write, Newest::Absent) => {
                 if let Ok(write) = WriteView::parse(entry.value) {
-                    self.take_newest(&write);
+                    self.take_newest(&write, version(entry.key));
                 }
             }
-            (Cf::Default, Newest::LongValue(start_ts)) if version(entry.key) == start_ts => {
+            (Cf::Default, Newest::LongValue) if version(entry.key) == self.start_ts => {
                 self.value.extend_from_slice(entry.value);
             }
             _ => {}

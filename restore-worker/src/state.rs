@@ -7,16 +7,19 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::try_join;
+use pitr_archive::plan::JudgedPlan;
 use pitr_archive::verdict::Verdict;
 use pitr_format::{Class, Ts};
 use tokio::sync::mpsc;
 
-use crate::point::{PointPlan, plan_point};
+use crate::open::start::Start;
 use crate::reader::PartitionVisitor;
-use crate::restore::{KnownFiles, MemoryLedger, SharedRestore, Versions};
+use crate::restore::{
+    KnownFiles, MemoryLedger, Report, RestoreError, RestoreOptions, RestoreSource, SharedRestore,
+    Versions,
+};
 use crate::sst::{SstFactory, Tables};
 use crate::target::{Target, TargetError};
-use crate::{Archive, PlanError, Report, RestoreError, RestoreOptions};
 
 /// The size of the records that each partition holds in memory for a visitor.
 const VISITED_BATCH_BYTES: u64 = 1 << 20;
@@ -26,54 +29,31 @@ const VISITED_BATCH_BYTES: u64 = 1 << 20;
 /// Opening a state proves its log, and fails if changes are missing. The data is checked while it is read, so discard the output of a
 /// call that fails. An encrypted archive is read with the keys of its storage.
 pub struct State {
-    archive: Archive,
-    point: PointPlan,
-    temp_dir: PathBuf,
+    #[doc(hidden)]
+    pub start: Start,
+    #[doc(hidden)]
+    pub judged: JudgedPlan,
+    pub(crate) temp_dir: PathBuf,
+}
+
+impl<'a> From<&'a State> for RestoreSource<'a> {
+    fn from(state: &'a State) -> Self {
+        RestoreSource {
+            base: state.start.base.as_ref(),
+            plan: &state.judged.plan,
+        }
+    }
 }
 
 impl State {
-    /// Opens the state after all commits up to and including `time`. Unencrypted temporary files are created below `temp_dir`.
-    pub async fn at(
-        archive: &Archive,
-        time: Ts,
-        temp_dir: impl Into<PathBuf>,
-    ) -> Result<Self, PlanError> {
-        Self::open(archive, Some(time), temp_dir.into()).await
-    }
-
-    /// Like [`State::at`], for the latest time that the archive had when it was opened. If only its last few flushes are unproven,
-    /// that is the time before them.
-    pub async fn latest(
-        archive: &Archive,
-        temp_dir: impl Into<PathBuf>,
-    ) -> Result<Self, PlanError> {
-        Self::open(archive, None, temp_dir.into()).await
-    }
-
-    async fn open(
-        archive: &Archive,
-        time: Option<Ts>,
-        temp_dir: PathBuf,
-    ) -> Result<Self, PlanError> {
-        let point = plan_point(archive, time, &Tables::portable(), &temp_dir).await?;
-        if let Some(gap) = point.verdict.gaps().next() {
-            tracing::warn!(archive = archive.info.uri, %gap, "the state may be incomplete");
-        }
-        Ok(State {
-            archive: archive.clone(),
-            point,
-            temp_dir,
-        })
-    }
-
     /// Returns its point in time.
     pub fn time(&self) -> Ts {
-        self.point.plan.restored
+        self.judged.plan.restored
     }
 
     /// Returns whether it is exact or unproven, with the cause.
     pub fn verdict(&self) -> &Verdict {
-        &self.point.verdict
+        &self.judged.verdict
     }
 
     /// Calls `visit` once with each key and its value. Key ranges are read in parallel, so the order is unspecified.
@@ -124,7 +104,7 @@ impl State {
     }
 
     fn options(&self, sst: Arc<dyn SstFactory>) -> RestoreOptions {
-        RestoreOptions::new(&self.temp_dir, sst, self.archive.env().clone())
+        RestoreOptions::new(&self.temp_dir, sst, self.start.archive.env().clone())
     }
 
     fn restore<'a>(
@@ -134,9 +114,9 @@ impl State {
         (ledger, known_files): &'a (MemoryLedger, KnownFiles),
     ) -> SharedRestore<'a> {
         SharedRestore {
-            base: self.point.base.as_ref(),
-            plan: &self.point.plan,
-            storage: self.archive.storage().clone(),
+            base: self.start.base.as_ref(),
+            plan: &self.judged.plan,
+            storage: self.start.archive.storage().clone(),
             region_bytes: options.batch_bytes,
             versions,
             ledger,

@@ -5,6 +5,7 @@
 //! local one, a single engine, is here.
 
 use std::any::Any;
+use std::error::Error;
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,6 +13,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use pitr_env::{Spawn, unblock};
+use pitr_format::key_version::KeyVersion;
 use pitr_format::{Class, EncodedRange};
 use pitr_proto::backup::File;
 
@@ -29,6 +31,7 @@ pub struct TargetError {
     pub message: String,
     /// How long the target asks to be left alone before the next try.
     pub wait: Option<Duration>,
+    cause: Option<Box<dyn Error + Send + Sync>>,
 }
 
 impl TargetError {
@@ -38,7 +41,20 @@ impl TargetError {
             class,
             message: message.to_string(),
             wait: None,
+            cause: None,
         }
+    }
+
+    /// Attaches the original error, so that the caller of the restore can get it back with its type.
+    #[must_use]
+    pub fn caused_by(mut self, cause: impl Error + Send + Sync + 'static) -> Self {
+        self.cause = Some(Box::new(cause));
+        self
+    }
+
+    /// Returns the error that was [attached](TargetError::caused_by), if it has this type.
+    pub fn original<E: Error + 'static>(&self) -> Option<&E> {
+        self.cause.as_ref()?.downcast_ref()
     }
 
     /// The same, to be repeated after `wait` at the earliest.
@@ -81,6 +97,16 @@ impl fmt::Debug for TargetRegion {
     }
 }
 
+/// How a target wants to see the newest version of each key.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug)]
+pub struct VersionInput {
+    /// The most versions in one call of [`Target::take_versions`].
+    pub max_keys: usize,
+    /// Whether the target ingests the files of each partition first. Otherwise no file is written.
+    pub after_files: bool,
+}
+
 /// Takes SST files region by region.
 #[async_trait]
 pub trait Target: Send + Sync {
@@ -99,6 +125,24 @@ pub trait Target: Send + Sync {
     /// family do not overlap. The call must be repeatable: after an error of class `Retry` it
     /// comes again with the same files, which must then still exist.
     async fn ingest(&self, region: &TargetRegion, ssts: &[SstFile]) -> Result<(), TargetError>;
+
+    /// Returns whether the target takes versions, for example to write them in transactions.
+    #[doc(hidden)]
+    fn version_input(&self) -> Option<VersionInput> {
+        None
+    }
+
+    /// Takes the newest versions of some ascending keys of `region`. The call must be repeatable.
+    #[doc(hidden)]
+    async fn take_versions(
+        &self,
+        region: &TargetRegion,
+        versions: &[KeyVersion],
+    ) -> Result<(), TargetError> {
+        let _ = (region, versions);
+        let what = "this target takes only files";
+        Err(TargetError::new(Class::Permanent, what))
+    }
 
     /// Whether [`Target::fetch`] can take the files of this snapshot. Asked once, before anything is written.
     async fn can_fetch(&self, snapshot: &Base) -> bool {

@@ -4,6 +4,7 @@
 use std::fmt;
 
 use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
+use pitr_format::redact::is_public_option;
 use url::Url;
 
 /// Longer words of a backend are cut: a whole error page helps nobody.
@@ -106,40 +107,6 @@ fn spellings(secret: &str) -> Vec<String> {
     // Longest first, so that no part is left of a longer spelling.
     all.sort_by_key(|spelling| std::cmp::Reverse(spelling.len()));
     all
-}
-
-/// The options of storage and key URLs that may be shown. All others are hidden, so that an unforeseen one does not leak.
-const PUBLIC_OPTIONS: [&str; 17] = [
-    "access-tier",
-    "account-name",
-    "acl",
-    "ca-path",
-    "credentials",
-    "credentials-file",
-    "endpoint",
-    "external-id",
-    "force-path-style",
-    "object-lock-enabled",
-    "predefined-acl",
-    "provider",
-    "region",
-    "role-arn",
-    "sse",
-    "sse-kms-key-id",
-    "storage-class",
-];
-
-/// Returns whether an option of a URL may be shown. `name` and `value` are decoded.
-pub fn is_public_option(name: &str, value: &str) -> bool {
-    let name = name.to_ascii_lowercase().replace('_', "-");
-    // A user may have typed the credentials themselves in place of their file.
-    let is_path = value.starts_with('/') || value.ends_with(".json");
-    if name.starts_with("credentials") && !is_path {
-        return false;
-    }
-    // An endpoint can have a password or a signature, and a mistyped separator leaves the next option in the value.
-    let may_have_secret = value.contains(['@', '?', '=', ';', '&', '{', '"', '\n']);
-    PUBLIC_OPTIONS.contains(&name.as_str()) && !may_have_secret
 }
 
 /// The URL with user, password and all query values but known harmless ones hidden. What is not a

@@ -108,8 +108,11 @@ pub(crate) async fn repair(shared: &Leadership, task: &Task, store: u64, fault: 
     true
 }
 
+/// The end of the message in a pause that repairs a missed event. PD stores nothing else by which other processes can recognize it.
+pub const RELOAD_MESSAGE_END: &str = "this pause ends by itself";
+
 async fn reload(shared: &Leadership, task: &str, store: u64) -> Result<bool, TaskError> {
-    let reason = format!("store {store} has to reload the task; this pause ends by itself");
+    let reason = format!("store {store} has to reload the task; {RELOAD_MESSAGE_END}");
     let value = shared.options.recovery.pause_value(&reason);
     let others = shared.loads.lock().other_tasks();
     let stopped: Vec<String> = others

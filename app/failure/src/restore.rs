@@ -88,13 +88,13 @@ pub fn restore_failure(error: &RestoreError, touched: bool, written: u64) -> Fai
     failure
 }
 
-/// How a failure of the cluster is passed to the restore-worker.
+/// Passes a failure through the library, whose caller gets it back with [`TargetError::original`].
 pub fn target_error(failure: &Failure) -> TargetError {
     let class = match failure.exit() {
         Exit::TryAgain => Class::Retry,
         _ => Class::Permanent,
     };
-    TargetError::new(class, &failure.what)
+    TargetError::new(class, &failure.what).caused_by(failure.clone())
 }
 
 /// The failure of a restore that a signal ended.

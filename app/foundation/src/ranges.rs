@@ -9,8 +9,7 @@ use crate::plural::counted;
 
 pub use pitr_format::RawRange;
 
-/// The end of "everything": above every key that a client may reasonably write.
-pub const EVERYTHING_END: [u8; 32] = [0xFF; 32];
+pub use pitr_format::range::{EVERYTHING_END, is_everything, overlap};
 
 /// Why ranges were refused.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -77,14 +76,6 @@ pub fn within(ranges: &[RawRange], (start, end): &RawRange) -> Vec<RawRange> {
         .collect()
 }
 
-/// Whether a key lies in one of `ranges` and in `range`. Here an empty end is no bound.
-pub fn overlap(ranges: &[RawRange], range: &RawRange) -> bool {
-    let ends_before = |end: &Bytes, start: &Bytes| !end.is_empty() && end <= start;
-    ranges
-        .iter()
-        .any(|(start, end)| !ends_before(end, &range.0) && !ends_before(&range.1, start))
-}
-
 /// Sorts the ranges of a task and checks that each holds something and that none overlap. No
 /// range at all means everything.
 pub fn task_ranges(mut ranges: Vec<RawRange>) -> Result<Vec<RawRange>, RangeError> {
@@ -136,11 +127,6 @@ pub fn show_all_as_text(ranges: &[RawRange]) -> String {
 /// All keys.
 pub fn everything() -> RawRange {
     (Bytes::new(), Bytes::copy_from_slice(&EVERYTHING_END))
-}
-
-/// Whether all keys lie in the range.
-pub fn is_everything((start, end): &RawRange) -> bool {
-    start.is_empty() && (end.is_empty() || end[..] == EVERYTHING_END)
 }
 
 fn show_as_text(range: &RawRange) -> String {

@@ -113,7 +113,7 @@ pub struct Differences {
 impl Differences {
     /// Opens the log from a point in time up to that of `source`.
     pub async fn open(source: LogSource, from: &Point, options: Options) -> Result<Self, Failure> {
-        let first = choice(&starting_at(&source, from)).await?;
+        let first = starting_at(&source, from).choose().await?;
         Box::pin(Self::open_log(source, first, options)).await
     }
 
@@ -125,7 +125,7 @@ impl Differences {
         let changed = EncodedRange::of_user_keys(selected_keys(&source));
         let from = first.restored;
         if first.is_long_term {
-            if choice(&source).await?.restored != from {
+            if source.choose().await?.restored != from {
                 return Err(no_log_from_state(from).at(&source.timeline.info().uri));
             }
         } else {
@@ -167,7 +167,7 @@ impl Differences {
         options: Options,
     ) -> Result<Self, Failure> {
         let start = starting_at(&source, from);
-        let first = choice(&start).await?;
+        let first = start.choose().await?;
         if first.is_long_term {
             return Box::pin(Self::open_states([start, source], options)).await;
         }
@@ -279,13 +279,6 @@ fn starting_at(source: &LogSource, from: &Point) -> LogSource {
     start
 }
 
-async fn choice(source: &LogSource) -> Result<Choice, Failure> {
-    let timeline = &source.timeline;
-    timeline
-        .choice_for(&source.when, &source.keys, &source.policy)
-        .await
-}
-
 /// The warnings of both points in time, each once.
 fn merge_warnings(earlier: &[Warning], later: &[Warning]) -> Vec<Warning> {
     let only_earlier = earlier.iter().filter(|warning| !later.contains(warning));
@@ -350,7 +343,7 @@ fn selected_keys(source: &LogSource) -> &[RawRange] {
 async fn earliest(source: &LogSource) -> Result<Option<Ts>, Failure> {
     Ok(match &source.policy.begin {
         Begin::Given(snapshot) => Some(snapshot.ts),
-        Begin::Tables(backup) => Some(backup.ts()),
+        Begin::External(backup) => Some(backup.ts()),
         Begin::LogOnly => Some(source.timeline.info().log_min()),
         Begin::After(at) => Some(*at),
         Begin::LongTerm | Begin::Newest | Begin::Preferred(_) => {

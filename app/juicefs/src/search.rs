@@ -33,10 +33,7 @@ pub struct Archived {
 impl Archived {
     /// Reads no log.
     pub async fn read(source: &LogSource) -> Result<Self, Failure> {
-        let choice = source
-            .timeline
-            .choice_for(&source.when, &source.keys, &source.policy)
-            .await?;
+        let choice = source.choose().await?;
         let periods = ArchiveFacts::read(&source.timeline)
             .await?
             .window()

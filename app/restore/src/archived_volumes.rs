@@ -19,8 +19,9 @@ use pitr_foundation::{juicefs, ranges, time};
 use pitr_restore_worker::base::Base;
 use pitr_restore_worker::restore::{KnownFiles, MemoryLedger, SharedRestore, Versions};
 use pitr_restore_worker::{Damage, Env, Plan, Progress, RestoreError, RestoreOptions, Window};
+use pitr_timeline::CheckedState;
+use pitr_timeline::LogState;
 use pitr_timeline::base;
-use pitr_timeline::plan::{LogState, RestorePlan};
 use pitr_timeline::recovery_window::ArchiveFacts;
 use pitr_timeline::volumes_read::{History, VolumesRead};
 
@@ -32,7 +33,7 @@ type Histories = BTreeMap<String, History>;
 
 /// Refuses a plan that restores a volume which was not there at that moment.
 pub(super) async fn refuse_missing_volume(
-    plan: &RestorePlan,
+    plan: &CheckedState,
     log: &LogState,
     volume: &str,
     temp_dir: &Path,
@@ -62,7 +63,7 @@ pub(super) async fn refuse_missing_volume(
 
 /// The volumes of the whole archive, at any time.
 async fn all_volumes(
-    plan: &RestorePlan,
+    plan: &CheckedState,
     log: &LogState,
     temp_dir: &Path,
 ) -> Result<Histories, Failure> {
@@ -144,7 +145,7 @@ fn is_there_at(history: &History, at: Ts) -> bool {
 
 /// Searches slices and a snapshot of the archive of `plan` for the settings of one volume, or of all.
 async fn search(
-    plan: &RestorePlan,
+    plan: &CheckedState,
     slices: &Plan,
     base: Option<&Base>,
     volume: Option<&str>,
@@ -181,7 +182,7 @@ fn is_wanted(slice: &Slice, volume: Option<&str>) -> bool {
         }
 }
 
-async fn read_log(plan: &RestorePlan, read: Read, found: &VolumesRead) -> Result<(), Failure> {
+async fn read_log(plan: &CheckedState, read: Read, found: &VolumesRead) -> Result<(), Failure> {
     let inspect = |slice: &Slice, plain: Vec<u8>| {
         for record in RecordIter::new(&plain) {
             let (key, value) = record.map_err(|e| Damage::new(&slice.object, e))?;

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Instant;
 
+use pitr_archive::coverage::Completeness;
 use pitr_failure::{Advice, Code, Failure};
 use pitr_format::{EncodedRange, tidb_keys};
 use pitr_foundation::storage::{is_confidential, private_files};
@@ -17,7 +18,6 @@ use pitr_restore_worker::browse::versions_of;
 use pitr_restore_worker::digest::quick_digest;
 use pitr_restore_worker::engine::rocks::RocksEngine;
 use pitr_restore_worker::target::EngineTarget;
-use pitr_timeline::completeness::Verdict;
 use pitr_timeline::tidb::{DdlReport, unreadable};
 use pitr_timeline::{CheckedState, LogSource, Purpose, Writing};
 use schemars::JsonSchema;
@@ -53,7 +53,7 @@ pub struct RestoredDirectory {
     /// Whether the directory shows what the archive holds, and that is proven to be exact.
     pub verified: bool,
     /// Whether the archive holds every change up to the restored time.
-    pub completeness: Verdict,
+    pub completeness: Completeness,
     /// Why the restore is no success, although everything was written.
     #[serde(skip)]
     pub problem: Option<Failure>,

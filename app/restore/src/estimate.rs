@@ -5,14 +5,11 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use async_trait::async_trait;
 use pitr_failure::Failure;
-use pitr_format::EncodedRange;
 use pitr_foundation::cluster::Cluster;
 use pitr_restore_worker::Progress;
 use pitr_restore_worker::restore::Versions;
-use pitr_restore_worker::sst::SstFile;
-use pitr_restore_worker::target::{Target, TargetError, TargetRegion};
+use pitr_restore_worker::target::Target;
 use pitr_timeline::{CheckedState, Writing};
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -23,20 +20,6 @@ use super::{spread_regions, workers};
 
 /// How long a restore is tried out.
 const TRIED_FOR: Duration = Duration::from_secs(5);
-
-/// Accepts files and keeps none. They are written all the same, because that is a part of the time that is estimated.
-struct DiscardingTarget;
-
-#[async_trait]
-impl Target for DiscardingTarget {
-    async fn regions(&self, _: &EncodedRange) -> Result<Vec<TargetRegion>, TargetError> {
-        Ok(vec![TargetRegion::whole()])
-    }
-
-    async fn ingest(&self, _: &TargetRegion, _: &[SstFile]) -> Result<(), TargetError> {
-        Ok(())
-    }
-}
 
 /// What a restore will take.
 #[derive(Clone, Debug, Serialize, JsonSchema)]
@@ -90,7 +73,7 @@ impl Estimate {
         let (progress, began) = (Arc::new(Progress::default()), Instant::now());
         let tried = timeout(
             TRIED_FOR,
-            plan.write_to(&DiscardingTarget, writing, options, progress.clone()),
+            plan.read(|_| Ok(()), writing, options, progress.clone()),
         )
         .await;
         let took = began.elapsed().as_secs_f64();

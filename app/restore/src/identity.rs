@@ -11,7 +11,6 @@ use pitr_foundation::json;
 use pitr_foundation::ranges::{self, RawRange};
 use pitr_foundation::time::{self, Point};
 use pitr_restore_worker::restore::Versions;
-use pitr_timeline::plan::RestorePlan;
 use pitr_timeline::{Begin, CheckedState, LogSource, RequestedTime};
 use serde::{Deserialize, Serialize};
 
@@ -64,7 +63,7 @@ pub struct Identity {
 
 impl Identity {
     /// The identity of a planned restore.
-    pub fn of(plan: &RestorePlan, versions: Versions) -> Self {
+    pub fn of(plan: &CheckedState, versions: Versions) -> Self {
         let log = plan.log.as_ref();
         let head = log.and_then(|log| log.timeline.info().backup_meta.as_ref());
         let base = plan.base.as_ref();
@@ -195,7 +194,7 @@ impl Identity {
             begun.repeat_in(&mut repeated);
         }
         let mut state = repeated.open().await?;
-        state.plan_mut().requested = RequestedTime::of(source.when.point.as_ref());
+        state.requested = RequestedTime::of(source.when.point.as_ref());
         Ok(state)
     }
 

@@ -5,7 +5,7 @@
 //!
 //! ```text
 //! run                        pipeline.rs
-//! ├─ Timeline::at                                 what is read, and whether the archive has everything
+//! ├─ LogSource::open                                 what is read, and whether the archive has everything
 //! ├─ Identity                identity.rs          only the same restore resumes an interrupted one
 //! ├─ checks::target          checks.rs            the target is empty, has no log, and is not the source
 //! ├─ Registration            registration.rs      keeps other restores and logs away

@@ -18,8 +18,8 @@ use pitr_restore_worker::base::Base;
 use pitr_restore_worker::restore::Versions;
 use pitr_restore_worker::{Env, Progress};
 use pitr_storage::cloud::CloudAccess;
+use pitr_timeline::LogState;
 use pitr_timeline::last_proof::{self, Look};
-use pitr_timeline::plan::{LogState, RestorePlan};
 use pitr_timeline::tidb::{may_have_schema, unreadable};
 use pitr_timeline::{CheckedState, KeySelection, LogSource, Purpose, Warning};
 use tokio::time::sleep;
@@ -131,7 +131,7 @@ pub enum Event<'a> {
     /// Writing begins; the progress moves until the next event.
     Writing {
         /// What is restored.
-        plan: &'a RestorePlan,
+        plan: &'a CheckedState,
         /// Its progress.
         progress: &'a Arc<Progress>,
         /// That of each worker.
@@ -476,7 +476,7 @@ impl TargetCluster {
 }
 
 /// Refuses a restore that would bring nothing: it must not look like a success.
-pub(super) async fn refuse_nothing(plan: &RestorePlan, options: &Options) -> Result<(), Failure> {
+pub(super) async fn refuse_nothing(plan: &CheckedState, options: &Options) -> Result<(), Failure> {
     if let (Some(volume), Some(log)) = (&plan.volume, &plan.log) {
         refuse_missing_volume(plan, log, &volume.from, &options.temp_dir).await?;
     }
@@ -488,7 +488,7 @@ pub(super) async fn refuse_nothing(plan: &RestorePlan, options: &Options) -> Res
 
 /// Refuses a target that cannot take the data.
 async fn check_target(
-    plan: &RestorePlan,
+    plan: &CheckedState,
     identity: &Identity,
     cluster: &Cluster,
     volume: Option<&VolumeRestore>,

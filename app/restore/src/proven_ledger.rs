@@ -76,7 +76,10 @@ pub(super) struct ProvenLedger<'a> {
 pub(super) struct State {
     /// What readers see of each partition, or why it could not be read. A partition that is written again replaces its entry.
     proofs: BTreeMap<usize, Result<Proof, Failure>>,
-    partitions: usize,
+    /// Empty until the processes have agreed on them.
+    partitions: Vec<Partition>,
+    /// Partitions of an earlier run that nobody has read back yet.
+    unverified: BTreeMap<usize, RestoredPartition>,
     /// Partitions that were taken here and are not written yet.
     taken: BTreeSet<usize>,
     /// Partitions that were written here.
@@ -89,8 +92,8 @@ impl ProvenLedger<'_> {
     /// Whether the target has everything, so that only proofs are left.
     pub fn is_written(&self) -> bool {
         let state = self.state.lock();
-        let is_all = state.is_none_left || state.written.len() == state.partitions;
-        state.partitions > 0 && is_all && state.taken.is_empty()
+        let is_all = state.is_none_left || state.written.len() == state.partitions.len();
+        !state.partitions.is_empty() && is_all && state.taken.is_empty()
     }
 
     /// How long ago the last partition was written.
@@ -108,11 +111,12 @@ impl ProvenLedger<'_> {
         Ok(all)
     }
 
-    /// Agrees on the partitions, and returns them with those that are done. These have to be read back.
-    pub async fn open(
-        &self,
-        proposed: Vec<Partition>,
-    ) -> Result<(Vec<Partition>, Vec<RestoredPartition>), TargetError> {
+    /// Agrees on the partitions at the first call, and notes those that are done. They have to be read back.
+    pub async fn open(&self, proposed: Vec<Partition>) -> Result<Vec<Partition>, TargetError> {
+        let agreed = self.state.lock().partitions.clone();
+        if !agreed.is_empty() {
+            return Ok(agreed);
+        }
         let partitions = self.ledger.begin(proposed).await?;
         let done = self.ledger.done_before().await?;
         if !done.is_empty() {
@@ -121,8 +125,32 @@ impl ProvenLedger<'_> {
                 "verifying the data that is already restored"
             );
         }
-        self.state.lock().partitions = partitions.len();
-        Ok((partitions, done))
+        let mut state = self.state.lock();
+        state.partitions.clone_from(&partitions);
+        state.unverified = done.into_iter().map(|it| (it.partition, it)).collect();
+        Ok(partitions)
+    }
+
+    /// Returns the partitions of an earlier run that nobody has read back yet.
+    pub fn unverified(&self) -> BTreeSet<usize> {
+        self.state.lock().unverified.keys().copied().collect()
+    }
+
+    /// Records that a worker has read back these partitions, and has reopened those that differ.
+    pub fn note_verified(&self, partitions: &[usize]) {
+        let mut state = self.state.lock();
+        for partition in partitions {
+            state.unverified.remove(partition);
+        }
+    }
+
+    /// Records that a finished partition is in the backlog again.
+    pub fn note_reopened(&self, partition: usize) {
+        tracing::warn!(
+            partition,
+            "the target no longer contains the restored data; the partition is restored again"
+        );
+        self.note_verified(&[partition]);
     }
 
     /// The encoded keys of the target that belong to a partition.
@@ -134,17 +162,8 @@ impl ProvenLedger<'_> {
             .collect()
     }
 
-    /// Reopens a finished partition. It is then written and proven like any other.
-    pub async fn restore_again(&self, partition: usize) -> Result<(), TargetError> {
-        tracing::warn!(
-            partition,
-            "the target no longer contains the restored data; the partition is restored again"
-        );
-        self.ledger.reopen(partition).await
-    }
-
     /// Reopens every finished partition that the target no longer shows.
-    pub async fn read_back(
+    async fn read_back(
         &self,
         partitions: &[Partition],
         done: Vec<RestoredPartition>,
@@ -155,7 +174,8 @@ impl ProvenLedger<'_> {
             if is_intact.map_err(|failure| target_error(&failure))? {
                 return Ok(());
             }
-            self.restore_again(partition).await
+            self.note_reopened(partition);
+            self.ledger.reopen(partition).await
         };
         let checks = stream::iter(done).map(check);
         checks
@@ -165,7 +185,7 @@ impl ProvenLedger<'_> {
     }
 
     /// Whether the target shows a finished partition, apart from the JuiceFS counters that the end of the restore sets.
-    pub async fn is_intact(
+    async fn is_intact(
         &self,
         partitions: &[Partition],
         mut done: RestoredPartition,
@@ -228,8 +248,10 @@ impl ProvenLedger<'_> {
 #[async_trait]
 impl Ledger for ProvenLedger<'_> {
     async fn begin(&self, proposed: Vec<Partition>) -> Result<Vec<Partition>, TargetError> {
-        let (partitions, done) = self.open(proposed).await?;
-        self.read_back(&partitions, done).await?;
+        let partitions = self.open(proposed).await?;
+        let done = std::mem::take(&mut self.state.lock().unverified);
+        self.read_back(&partitions, done.into_values().collect())
+            .await?;
         Ok(partitions)
     }
 
@@ -280,5 +302,9 @@ impl Ledger for ProvenLedger<'_> {
             }
         }
         Ok(restored)
+    }
+
+    fn is_partial(&self) -> bool {
+        self.ledger.is_partial()
     }
 }

@@ -127,6 +127,11 @@ impl Registration {
         &self.name
     }
 
+    /// Returns conditions that hold while the restore is registered, and nothing else is imported.
+    pub(super) fn conditions(&self) -> Vec<Compare> {
+        self.alone.to_vec()
+    }
+
     /// The lease that ends with this process; 0 in a worker.
     pub fn lease(&self) -> i64 {
         self.key.as_ref().map_or(0, RestoreKey::lease)

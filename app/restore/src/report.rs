@@ -1,13 +1,13 @@
 //! What is printed about a restore: the documents of `restore point` and `restore txn`.
 
+use pitr_archive::coverage::Completeness;
 use pitr_failure::Advice;
 use pitr_foundation::cluster::raw_keys::RawKeys;
 use pitr_foundation::time;
 use pitr_restore_worker::filter::Filtered;
 use pitr_timeline::CheckedState;
+use pitr_timeline::LogState;
 use pitr_timeline::base::BaseReport;
-use pitr_timeline::completeness::Verdict;
-use pitr_timeline::plan::LogState;
 use pitr_timeline::tidb::DdlReport;
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -41,7 +41,7 @@ pub struct PlanReport {
     /// Data from before the log's start would be missing.
     pub changes_only: bool,
     /// Whether the archive holds every change up to the restored time.
-    pub completeness: Verdict,
+    pub completeness: Completeness,
     /// The snapshot with which the restore begins; absent if it begins with the log.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub base: Option<BaseReport>,
@@ -103,7 +103,7 @@ pub struct RestoreReport {
     /// How that was compared. With `checksum`, `scan_digest` is that of the archive.
     pub verified_by: Method,
     /// Whether the archive holds every change up to the restored time.
-    pub completeness: Verdict,
+    pub completeness: Completeness,
     /// Data from before the log's start is missing.
     pub changes_only: bool,
     /// The snapshot with which the restore began; absent if it began with the log.

@@ -4,7 +4,7 @@ use pitr_failure::{Code, Failure};
 use pitr_foundation::cluster::{Cluster, pages};
 use pitr_restore_worker::base::Base;
 use pitr_restore_worker::restore::Versions;
-use pitr_timeline::plan::RestorePlan;
+use pitr_timeline::CheckedState;
 use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::Value;
@@ -26,7 +26,7 @@ pub struct RestoredBytes {
 
 impl RestoredBytes {
     /// Of a plan.
-    pub fn of(plan: &RestorePlan, versions: Versions) -> Self {
+    pub fn of(plan: &CheckedState, versions: Versions) -> Self {
         let (write, default) = (&plan.slices.write, &plan.slices.default);
         let snapshot = plan.base.as_ref().map_or(0, Base::bytes);
         let log = match versions {

@@ -14,19 +14,21 @@ use bytes::Bytes;
 use pitr_cluster::import::{ImportClient, ImportError};
 use pitr_cluster::pd::Region;
 use pitr_failure::restore::target_error;
-use pitr_failure::{Exit, Failure, chain};
+use pitr_failure::{Failure, chain};
+use pitr_format::key_version::KeyVersion;
 use pitr_format::{Class, EncodedRange};
 use pitr_foundation::cluster::Cluster;
 use pitr_proto::backup::File;
 use pitr_proto::import_sstpb::{Range, SstMeta};
 use pitr_restore_worker::base::Base;
 use pitr_restore_worker::sst::SstFile;
-use pitr_restore_worker::target::{Target, TargetError, TargetRegion};
-use std::sync::{Arc, OnceLock};
+use pitr_restore_worker::target::{Target, TargetError, TargetRegion, VersionInput};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 use tokio::io::AsyncReadExt;
 use tokio::sync::OnceCell;
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep, timeout};
 
 use super::balance;
 use super::checks;
@@ -35,9 +37,10 @@ use super::scheduling::PausedScheduling;
 use super::snapshot_fetch::SnapshotFetch;
 use super::spread_regions::Spreader;
 use super::staging::{Staged, unreadable};
-use super::stalls::Stalls;
+use super::stalls::{RETRY_INTERVAL, Stalls, TARGET_TIMEOUT};
 use super::store_access::sst_meta;
 use super::transactions;
+use super::workers::connection::Connection;
 
 /// Files of a snapshot that are ingested together. Small regions have small ones.
 const FILES_OF_AN_INGEST: usize = 32;
@@ -55,12 +58,14 @@ pub struct TargetOptions<'a> {
     pub(super) staged: Option<&'a Staged<'a>>,
     /// For those of the snapshot with which the restore begins; `None` = what was read of it is written here.
     pub(super) snapshot: Option<SnapshotFetch<'a>>,
-    /// Writes the keys of the files in transactions, and ingests nothing.
+    /// Writes the keys in transactions, and ingests nothing.
     pub(super) writes_transactions: bool,
     /// Lets enough partitions be in progress for so many stores.
     pub(super) stores: usize,
     /// The warnings are shared with the rest of the restore, so that none is repeated.
     pub(super) stalls: Arc<Stalls>,
+    /// Set in a worker. Its command has prepared the regions, and allows the first write.
+    pub(super) command: Option<&'a Connection>,
 }
 
 /// Restores into a cluster.
@@ -69,10 +74,10 @@ pub struct ClusterTarget<'a> {
     import: ImportClient,
     registration: &'a Registration,
     options: TargetOptions<'a>,
-    pub(super) spreader: Spreader<'a>,
+    spreader: Spreader<'a>,
     looked_at: OnceCell<()>,
     scheduling: OnceCell<PausedScheduling>,
-    refusal: OnceLock<Failure>,
+    has_prepared: AtomicBool,
     can_fetch: OnceCell<bool>,
 }
 
@@ -92,14 +97,9 @@ impl<'a> ClusterTarget<'a> {
             spreader: Spreader::new(cluster),
             looked_at: OnceCell::new(),
             scheduling: OnceCell::new(),
-            refusal: OnceLock::new(),
+            has_prepared: AtomicBool::new(false),
             can_fetch: OnceCell::new(),
         }
-    }
-
-    /// Why nothing may be written, if that ended the restore.
-    pub fn refusal(&self) -> Option<Failure> {
-        self.refusal.get().cloned()
     }
 
     /// Lets PD move the regions again. If the restore is complete, their leaders are spread evenly first: partitions that were
@@ -134,13 +134,33 @@ impl<'a> ClusterTarget<'a> {
         self.options.stalls.watch(self.cluster, start, call).await
     }
 
-    fn stopped(&self, failure: Failure) -> TargetError {
-        let told = target_error(&failure);
-        if failure.exit() != Exit::TryAgain {
-            // Several ingests may be refused at once, all for the same reason.
-            let _ = self.refusal.set(failure);
+    /// Like [`ClusterTarget::watch`]. The engine of a worker has few attempts, so that others take over soon if it loses the storage.
+    /// An outage of the target affects all workers, so it must not use up those attempts.
+    async fn outlast_outage<T, Call: Future<Output = Result<T, TargetError>>>(
+        &self,
+        start: &Bytes,
+        call: impl Fn() -> Call,
+    ) -> Result<T, TargetError> {
+        let deadline = Instant::now() + TARGET_TIMEOUT;
+        loop {
+            match self.watch(start, &call).await {
+                Err(mut error) if error.class == Class::Retry && self.options.command.is_some() => {
+                    if Instant::now() >= deadline {
+                        error.class = Class::Permanent;
+                        return Err(error);
+                    }
+                    tracing::debug!(target: "restore_retries", %error, "retrying a call to the target");
+                    sleep(error.wait.unwrap_or(RETRY_INTERVAL)).await;
+                }
+                result => return result,
+            }
         }
-        told
+    }
+
+    async fn wait_for_command(&self) {
+        if let Some(command) = self.options.command {
+            command.wait_for_permission().await;
+        }
     }
 
     async fn regions_in(&self, range: &EncodedRange) -> Result<Vec<Region>, TargetError> {
@@ -173,7 +193,7 @@ impl<'a> ClusterTarget<'a> {
 
     pub(super) async fn may_write(&self) -> Result<(), TargetError> {
         let may_write = self.registration.may_write().await;
-        may_write.map_err(|failure| self.stopped(failure))
+        may_write.map_err(|failure| target_error(&failure))
     }
 
     async fn multi_ingest(&self, region: &Region, metas: Vec<SstMeta>) -> Result<(), TargetError> {
@@ -190,10 +210,6 @@ impl<'a> ClusterTarget<'a> {
         ssts: &[SstFile],
     ) -> Result<(), TargetError> {
         let region = self.unchanged(region).await?;
-        if self.options.writes_transactions {
-            let may_write = || self.may_write();
-            return transactions::write(self.cluster, &self.import, region, ssts, may_write).await;
-        }
         let mut metas = Vec::with_capacity(ssts.len());
         for file in ssts {
             metas.push(self.bring(region, file).await?);
@@ -224,7 +240,16 @@ impl<'a> ClusterTarget<'a> {
 #[async_trait]
 impl Target for ClusterTarget<'_> {
     async fn prepare(&self, starts: &[Bytes]) -> Result<(), TargetError> {
-        self.look().await.map_err(|failure| self.stopped(failure))?;
+        if self.options.command.is_some() {
+            // The first call is for the bounds of all partitions. Later ones divide one partition.
+            if self.has_prepared.swap(true, Relaxed) {
+                self.spreader.prepare(starts, &[], &[]).await;
+            }
+            return Ok(());
+        }
+        self.look()
+            .await
+            .map_err(|failure| target_error(&failure))?;
         let ranges = self.registration.ranges();
         let even_ranges = if self.scheduling.initialized() {
             &[]
@@ -244,10 +269,12 @@ impl Target for ClusterTarget<'_> {
     }
 
     async fn regions(&self, range: &EncodedRange) -> Result<Vec<TargetRegion>, TargetError> {
-        self.look().await.map_err(|failure| self.stopped(failure))?;
+        self.look()
+            .await
+            .map_err(|failure| target_error(&failure))?;
         // A key of its own, because finding the regions is no progress of the writes to them.
         let key = Bytes::from([b"regions/", &range.start[..]].concat());
-        let regions = self.watch(&key, || self.regions_in(range)).await?;
+        let regions = self.outlast_outage(&key, || self.regions_in(range)).await?;
         let target = |region: Region| TargetRegion {
             range: region.range(),
             handle: Arc::new(region),
@@ -256,12 +283,39 @@ impl Target for ClusterTarget<'_> {
     }
 
     async fn ingest(&self, region: &TargetRegion, ssts: &[SstFile]) -> Result<(), TargetError> {
-        self.watch(&region.range.start, || self.ingest_once(region, ssts))
+        self.wait_for_command().await;
+        self.outlast_outage(&region.range.start, || self.ingest_once(region, ssts))
             .await
+    }
+
+    fn version_input(&self) -> Option<VersionInput> {
+        self.options
+            .writes_transactions
+            .then_some(transactions::INPUT)
+    }
+
+    async fn take_versions(
+        &self,
+        region: &TargetRegion,
+        versions: &[KeyVersion],
+    ) -> Result<(), TargetError> {
+        let known = region.handle.downcast_ref::<Region>();
+        let leader = known.and_then(|region| region.leader);
+        let write = || async {
+            let bytes = transactions::size_of(versions);
+            self.import
+                .throttle(leader.map_or(0, |peer| peer.store_id), bytes)
+                .await;
+            self.may_write().await?;
+            transactions::write(self.cluster, versions).await
+        };
+        self.watch(&region.range.start, write).await
     }
 
     async fn can_fetch(&self, snapshot: &Base) -> bool {
         match &self.options.snapshot {
+            // The command has found that out.
+            Some(_) if self.options.command.is_some() => true,
             Some(fetch) => {
                 let ranges = self.registration.ranges();
                 *self
@@ -313,6 +367,7 @@ impl Target for ClusterTarget<'_> {
             let what = "the stores do not fetch this snapshot";
             return Err(TargetError::new(Class::Permanent, what));
         };
+        self.wait_for_command().await;
         for files in files.chunks(FILES_OF_AN_INGEST) {
             let write = move || async move {
                 let region = self.unchanged(region).await?;
@@ -322,7 +377,7 @@ impl Target for ClusterTarget<'_> {
                 }
                 self.multi_ingest(region, metas).await
             };
-            self.watch(&region.range.start, write).await?;
+            self.outlast_outage(&region.range.start, write).await?;
         }
         Ok(())
     }

@@ -17,7 +17,6 @@ use pitr_foundation::{juicefs, ranges};
 use pitr_restore_worker::restore::{KnownFiles, MemoryLedger, Outcome};
 use pitr_restore_worker::sst::rocks::RocksSstFactory;
 use pitr_restore_worker::{Progress, Report, RestoreOptions};
-use pitr_timeline::plan::RestorePlan;
 use pitr_timeline::{CheckedState, Writing, summary};
 
 use super::import_mode::ImportMode;
@@ -28,7 +27,7 @@ use super::registration::Registration;
 use super::snapshot_fetch::SnapshotFetch;
 use super::staging::Staged;
 use super::target::{ClusterTarget, TargetOptions};
-use super::workers::{Restore, SpreadLedger, WorkerProgress, WorkerReport};
+use super::workers::{self, Restore, WorkerProgress, WorkerReport};
 use super::{Options, StopSignal, spread_regions, transactions};
 
 /// Attempts of one request to the storage or the target, 2 s apart: about 20 minutes.
@@ -79,7 +78,13 @@ pub async fn write(
         Some(ImportMode::enter(cluster).await)
     };
     let volumes = plan.volumes();
-    let shared = PdLedger::new(cluster, plan, options, registration.lease());
+    let shared = PdLedger::new(
+        cluster,
+        plan,
+        options.versions,
+        options.verification,
+        registration.lease(),
+    );
     let alone = MemoryLedger::default();
     let ledger = ProvenLedger {
         ledger: if plan.volume.is_some() {
@@ -105,7 +110,6 @@ pub async fn write(
         plan,
         options,
         registration,
-        shared: &shared,
         workers,
         ledger: &ledger,
         known_files: &known_files,
@@ -116,17 +120,13 @@ pub async fn write(
     if let Some(mode) = mode {
         mode.leave().await;
     }
-    let (touched, (_, records)) = (progress.target_touched(), progress.ingested_amount());
-    let outcome = ended.map_err(|failure| match shared.failure() {
-        Some(reason) if reason.code == Code::RestoreAborted => reason,
-        Some(reason) => stopped(reason, touched, records),
-        None => failure,
-    })?;
+    let outcome = ended?;
     if let Err(refusal) = registration.confirm().await
         && matches!(refusal.code, Code::TargetIsLogged | Code::ImportRunning)
     {
         // A log that began during the last ingest lacks it.
-        return Err(stopped(refusal, touched, records));
+        let (_, records) = progress.ingested_amount();
+        return Err(stopped(refusal, progress.target_touched(), records));
     }
     let mut restored = volumes.restored();
     let proof = ledger.into_proof();
@@ -162,7 +162,7 @@ pub async fn write(
 }
 
 /// Looks for volumes in a target that was not read back completely.
-async fn search_volumes(cluster: &Cluster, plan: &RestorePlan) -> Result<Vec<String>, Failure> {
+async fn search_volumes(cluster: &Cluster, plan: &CheckedState) -> Result<Vec<String>, Failure> {
     let restored = plan.target_keys();
     let found = juicefs::all_volumes(cluster, cluster.now().await?).await?;
     let is_restored = |path: &String| ranges::overlap(&restored, &juicefs::range_of(path));
@@ -175,7 +175,6 @@ struct Work<'a> {
     plan: &'a CheckedState,
     options: &'a Options,
     registration: &'a Registration,
-    shared: &'a PdLedger<'a>,
     workers: &'a WorkerProgress,
     ledger: &'a ProvenLedger<'a>,
     known_files: &'a KnownFiles,
@@ -216,6 +215,7 @@ impl Work<'_> {
             writes_transactions: by_transactions,
             stores,
             stalls: self.ledger.stalls.clone(),
+            command: None,
         };
         let target = ClusterTarget::new(self.cluster, self.registration, import, target_options);
         let restoring = async {
@@ -225,18 +225,7 @@ impl Work<'_> {
                     .await?;
             }
             let region_bytes = spread_regions::region_bytes(self.cluster).await;
-            let restore = Restore {
-                plan,
-                shared: self.shared,
-                own: self.ledger,
-                target: &target,
-                rate: &rate,
-                progress,
-                workers: self.workers,
-            };
-            let spread =
-                SpreadLedger::find(restore, options, self.registration, region_bytes).await?;
-            let engine = || RestoreOptions {
+            let engine = RestoreOptions {
                 // A store that is away for a while costs no more than that time.
                 attempts: TARGET_ATTEMPTS,
                 ..engine_options(plan, &options.temp_dir, options.rate_limit)
@@ -250,13 +239,21 @@ impl Work<'_> {
                 is_durable: true,
                 needs_scan_digest: true,
             };
-            Ok::<_, Failure>(match &spread {
-                Some(spread) => Box::pin(spread.write(writing, engine, progress)).await,
-                None => {
-                    plan.write_to(&target, writing, engine(), progress.clone())
-                        .await
-                }
-            })
+            let restore = Restore {
+                plan,
+                options,
+                registration: self.registration,
+                writing,
+                engine: &engine,
+                ledger: self.ledger,
+                target: &target,
+                rate: &rate,
+                progress,
+                workers: self.workers,
+            };
+            Box::pin(workers::delegate(restore)).await?;
+            plan.write_to(&target, writing, engine, progress.clone())
+                .await
         };
         let mut restoring = Box::pin(restoring);
         let following = rate::follow(self.cluster, Limited::Restores, &rate);
@@ -274,27 +271,18 @@ impl Work<'_> {
                 ended
             }
         };
-        let refusal = target.refusal();
-        target.end(matches!(ended, Some(Ok(Ok(_))))).await;
+        target.end(matches!(ended, Some(Ok(_)))).await;
         if let Some(staged) = staged {
             staged.end().await;
         }
-        let (touched, (_, records)) = (progress.target_touched(), progress.ingested_amount());
-        match ended {
-            None => Err(interrupted(touched, records)),
-            Some(Err(failure)) => Err(failure),
-            Some(Ok(Ok(outcome))) => Ok(outcome),
-            Some(Ok(Err(failure))) => Err(match refusal {
-                Some(refusal) => stopped(refusal, touched, records),
-                None => failure,
-            }),
-        }
+        let (_, records) = progress.ingested_amount();
+        ended.unwrap_or_else(|| Err(interrupted(progress.target_touched(), records)))
     }
 }
 
 /// The options of the engine for a restore into a cluster.
 pub(super) fn engine_options(
-    plan: &RestorePlan,
+    plan: &CheckedState,
     temp_dir: &Path,
     rate_limit: u64,
 ) -> RestoreOptions {

@@ -1,5 +1,6 @@
 //! Chooses the next step of a standby. It reads the archive, and no cluster.
 
+use pitr_timeline::LogSource;
 use std::time::Duration;
 
 use pitr_archive::inventory::{gaps, tail};
@@ -234,7 +235,10 @@ pub(crate) async fn restored_state(
         begin,
         ..Policy::default()
     };
-    match timeline.at(when, &KeySelection::Logged, &policy).await {
+    match LogSource::new(timeline, when, &KeySelection::Logged, &policy)
+        .open()
+        .await
+    {
         Err(failure) if is_lacking(&failure) => Ok(Err(failure.one_line())),
         state => Ok(Ok(Box::new(state?))),
     }

@@ -8,11 +8,12 @@ use pitr_archive::Archive;
 use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
 use pitr_foundation::time;
+use pitr_operations::past::key_join::KeyJoin;
 use pitr_timeline::holds::STANDBY_PIN_PREFIX;
 use pitr_timeline::{Begin, holds};
 use tokio::time::{Instant, sleep};
 
-use crate::compare::{self, Pairs};
+use crate::compare;
 use crate::executor::CURSOR_INTERVAL;
 use crate::seat::Seat;
 use crate::state::{Cause, Compared, Cursor, Position, State};
@@ -166,52 +167,49 @@ impl Upkeep<'_> {
         // An unproven interval is cleared only by a comparison that does not depend on it.
         let since = plan::proven_until(&wanted).get();
         cursor.since = Some(cursor.since.map_or(since, |oldest| oldest.min(since)));
-        let (mut expected, mut actual) = (
-            Pairs::of_archive(&data, &state.log.keys(), &cursor.next_key),
-            Pairs::of_cluster(self.seat.cluster, &cursor.next_key, read_at),
+        let mut join = KeyJoin::new(
+            compare::of_archive(&data, &state.log.keys(), &cursor.next_key),
+            compare::of_cluster(self.seat.cluster, &cursor.next_key, read_at),
         );
         let (began, mut stored) = (Instant::now(), Instant::now());
-        let comparing = async {
-            while began.elapsed() < COMPARISON_SLICE {
-                let page_began = Instant::now();
-                let page = compare::next_page(&mut expected, &mut actual).await?;
-                let difference = page
-                    .differences
-                    .first()
-                    .map(|(key, _)| compare::describe(key, at));
-                cursor.keys += page.keys;
-                cursor.differences += page.differences.len() as u64;
-                cursor.busy_ms += page_began.elapsed().as_millis() as u64;
-                cursor.next_key = page.next_key.clone().unwrap_or_default().into();
-                if page.next_key.is_none()
-                    || difference.is_some()
-                    || stored.elapsed() >= CURSOR_INTERVAL
-                {
-                    let ended = if page.next_key.is_none() {
-                        Some(self.standby.cluster.now().await?)
-                    } else {
-                        None
-                    };
-                    // What was read before a reload says nothing about the standby after it.
-                    let is_current =
-                        |now: &State| now.reloads == state.reloads && now.data.stale().is_none();
-                    self.seat
-                        .update(|now| {
-                            if is_current(now) {
-                                record(now, &cursor, difference, ended)
-                            }
-                        })
-                        .await?;
-                    if ended.is_some() || !is_current(&self.seat.state()) {
-                        break;
-                    }
-                    stored = Instant::now();
+        while began.elapsed() < COMPARISON_SLICE {
+            let page_began = Instant::now();
+            let page = compare::next_page(&mut join).await?;
+            let difference = page
+                .differences
+                .first()
+                .map(|(key, _)| compare::describe(key, at));
+            cursor.keys += page.keys;
+            cursor.differences += page.differences.len() as u64;
+            cursor.busy_ms += page_began.elapsed().as_millis() as u64;
+            cursor.next_key = page.next_key.clone().unwrap_or_default().into();
+            if page.next_key.is_none()
+                || difference.is_some()
+                || stored.elapsed() >= CURSOR_INTERVAL
+            {
+                let ended = if page.next_key.is_none() {
+                    Some(self.standby.cluster.now().await?)
+                } else {
+                    None
+                };
+                // What was read before a reload says nothing about the standby after it.
+                let is_current =
+                    |now: &State| now.reloads == state.reloads && now.data.stale().is_none();
+                self.seat
+                    .update(|now| {
+                        if is_current(now) {
+                            record(now, &cursor, difference, ended)
+                        }
+                    })
+                    .await?;
+                if ended.is_some() || !is_current(&self.seat.state()) {
+                    break;
                 }
-                sleep(page_began.elapsed()).await;
+                stored = Instant::now();
             }
-            Ok(())
-        };
-        data.while_read(comparing).await
+            sleep(page_began.elapsed()).await;
+        }
+        Ok(())
     }
 }
 

@@ -10,19 +10,20 @@ use pitr_foundation::ranges::RawRange;
 use pitr_foundation::time;
 use pitr_storage::ObjectVersion;
 
-use super::completeness::{Completeness, Verdict};
+use super::completeness::LogProof;
 use super::last_proof::{self, Look};
 use super::recovery_window::ArchiveFacts;
 use super::states::choice;
-use super::{Timeline, When, begin, doubts, snapshot_folders};
+use super::{Timeline, When, doubts, point_in_time, snapshot_folders};
 use crate::states::{damage, losses, store};
 use crate::time_gate::Limit;
 use crate::{Consent, LogSource, RequestedTime, Trust, Warning, tidb};
+use pitr_archive::coverage::Completeness;
 
 /// The result of [`assess`].
 pub struct Assessment {
     /// What a restore to the assessed time lacks.
-    pub completeness: Completeness,
+    pub completeness: LogProof,
     /// The facts about all times, including those of the proof.
     pub archive: ArchiveFacts,
     /// A warning that the log continues far beyond its checkpoint. Only [`find_gaps`] checks that.
@@ -32,7 +33,7 @@ pub struct Assessment {
     /// The objects in the folders of snapshots, on which all of this is based.
     pub listed: Vec<ObjectVersion>,
     /// The completeness of the log, whatever the state of the snapshots is.
-    log: Verdict,
+    log: Completeness,
     /// The long-term states that are missing or damaged. Only [`find_gaps`] checks that.
     pub damaged_states: Vec<String>,
     /// The verdict on a time that the user has specified.
@@ -88,7 +89,7 @@ pub async fn assess(
         .unwrap_or(Origin::state(facts.log_start));
     let origins = [first, facts.judge(until).origin().unwrap_or(first)];
     let strays = lost_metas::add(archive, &proof, facts, first).await?;
-    let mut completeness = Completeness::of(archive, proof, strays, facts, origins).await?;
+    let mut completeness = LogProof::of(archive, proof, strays, facts, origins).await?;
     let log = completeness.verdict();
     let archive = ArchiveFacts::of(timeline, inventory);
     completeness.add_other_times(&archive, first);
@@ -154,7 +155,7 @@ impl Assessment {
             || !self.damaged_states.is_empty()
             || !self.archive.damaged_snapshots.is_empty();
         let is_lost = log.missing.iter().any(|interval| !interval.is_ingested);
-        log.verdict() != Verdict::Gaps && (is_damaged || is_lost)
+        log.verdict() != Completeness::Gaps && (is_damaged || is_lost)
     }
 
     /// Records it as the last check of the whole archive, if the caller may write. `found_damage`: the command has read damaged records.
@@ -246,10 +247,10 @@ pub async fn find_gaps(timeline: &Timeline, when: &When) -> Result<Assessment, F
     }
     // The report lists a lost snapshot, but has no place for a lost checkpoint.
     if facts.log_end.is_none() {
-        begin::latest(archive, facts)?;
-        begin::checkpoint_or(archive, None, when.now)?;
+        point_in_time::latest(archive, facts)?;
+        point_in_time::checkpoint_or(archive, None, when.now)?;
     } else if facts.lost_end.is_some() {
-        begin::resolve(archive, facts, when)?;
+        point_in_time::resolve(archive, facts, when)?;
     }
     Limit::Checkpoint(&archive.info).check(asked)?;
     if RequestedTime::of(when.point.as_ref()) == RequestedTime::Latest
@@ -274,7 +275,7 @@ async fn assess_snapshot(
     timeline: &Timeline,
     when: &When,
     is_state: bool,
-) -> Result<Option<Completeness>, Failure> {
+) -> Result<Option<LogProof>, Failure> {
     let mut opened = match LogSource::at(timeline.clone(), when.clone()).open().await {
         Ok(opened) if opened.snapshot().is_some_and(|it| it.at == opened.restored) => opened,
         Err(failure) if is_state => return Err(failure),
@@ -286,7 +287,7 @@ async fn assess_snapshot(
         return Err(Failure::new(Code::ArchiveDamaged, what).at(&timeline.info().uri));
     }
     let is_intact = !states.is_empty() || !opened.is_snapshot_in_doubt();
-    let log = opened.plan_mut().log.take().filter(|_| is_intact);
+    let log = opened.log.take().filter(|_| is_intact);
     Ok(log.map(|log| log.completeness))
 }
 
@@ -329,7 +330,7 @@ pub async fn refuse_gaps(
     let mut facts = gaps::of_catalog(archive, EncodedRange::of_user_keys(keys));
     gaps::add_proof(&mut facts, &proof);
     // A meta that is only probably lost is no reason to refuse.
-    Completeness::of(archive, proof, Vec::new(), &facts, [origin; 2])
+    LogProof::of(archive, proof, Vec::new(), &facts, [origin; 2])
         .await?
         .require()
 }

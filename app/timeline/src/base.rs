@@ -6,13 +6,12 @@ use pitr_archive::Archive;
 use pitr_archive::encryption::{key_rings, require_keys};
 use pitr_archive::snapshots::head::Head;
 pub use pitr_archive::snapshots::head::has_all;
-use pitr_archive::snapshots::{FEWER_KEYS, FileList, ListError};
+use pitr_archive::snapshots::{FileList, ListError};
 pub use pitr_archive::snapshots::{Snapshot, SnapshotState, expected};
 use pitr_failure::{Code, Failure};
 use pitr_format::cipher::DataKey;
 use pitr_format::object_name::{BACKUP_LOCK, SNAPSHOT_HEAD};
 use pitr_format::{Ts, lock};
-use pitr_foundation::ranges::RawRange;
 use pitr_foundation::time;
 use pitr_restore_worker::base::Base;
 use pitr_restore_worker::sst::Tables;
@@ -88,20 +87,6 @@ async fn require_own_head(storage: &SharedStorage) -> Result<Option<Head>, Failu
         .action(format!(
             "recover the object, or use another snapshot. If this one has all keys of the log, delete its `{BACKUP_LOCK}` to use it"
         )))
-}
-
-/// Fails if keys of the log are missing from a snapshot.
-pub fn refuse_fewer_keys(
-    base: &Base,
-    head: Option<&Head>,
-    ranges: &[RawRange],
-) -> Result<(), Failure> {
-    if head.is_none_or(|head| has_all(&head.ranges(), ranges)) {
-        return Ok(());
-    }
-    Err(Failure::new(Code::NotASnapshot, FEWER_KEYS)
-        .at(format!("{} in {}", base.folder, base.storage.uri()))
-        .action("specify a snapshot of all keys, or of the ranges of the log"))
 }
 
 /// Opens a snapshot of an archive for reading its files. Fails if the list of its files is not the one that the catalog knows.

@@ -1,124 +1,40 @@
 //! The state of an archive at one point in time, after all checks that need no records. The others run while it is read.
 
 use std::collections::BTreeSet;
-use std::fmt;
-use std::ops::Deref;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
-use async_trait::async_trait;
-use bytes::Bytes;
+use pitr_archive::coverage::Completeness;
 use pitr_archive::snapshots::Snapshot;
+use pitr_archive::snapshots::head::{Head, wanted};
 use pitr_archive::verdict::{self, Cause, Facts, Purpose};
-use pitr_failure::restore::{restore_failure, stopped, target_error};
-use pitr_failure::{Advice, Code, Failure, NextCommand, advice};
-use pitr_format::catalog::UnloggedChange;
-use pitr_format::{EncodedRange, Ts};
+use pitr_failure::restore::{restore_failure, stopped};
+use pitr_failure::{Code, Failure, NextCommand, advice, command};
+use pitr_format::{EncodedRange, RawRange, Ts};
+use pitr_foundation::cluster::raw_keys::RawKeys;
 use pitr_foundation::cluster::{Cluster, scan};
 use pitr_foundation::{ranges, time};
-use pitr_proto::backup::File;
 use pitr_restore_worker::base::Base;
 use pitr_restore_worker::reader::{PartitionReader, PartitionVisitor};
-use pitr_restore_worker::restore::Partition;
 use pitr_restore_worker::restore::{
-    KnownFiles, Ledger, MemoryLedger, Outcome, PartitionIndex, SharedRestore, Versions,
+    KnownFiles, Ledger, MemoryLedger, Outcome, Partition, PartitionIndex, PartitionSource,
+    SharedRestore, Versions, target_ranges,
 };
-use pitr_restore_worker::sst::SstFile;
-use pitr_restore_worker::target::{Target, TargetError, TargetRegion};
-use pitr_restore_worker::{Env, Progress, RestoreError, RestoreOptions};
+use pitr_restore_worker::target::Target;
+use pitr_restore_worker::{Env, Plan, Progress, RestoreError, RestoreOptions};
+use pitr_storage::SharedStorage;
 
-use super::meanwhile::Watch;
-use super::plan::RestorePlan;
-use super::recovery_window::DamagedSnapshot;
-use super::snapshot_folders::{folder_of, list_path};
-use super::states::report::CONTENTS_NOTICE;
-use super::states::{self, State};
-use super::tidb::{self, DdlReport};
-use super::volumes_read::VolumesRead;
-use super::{RequestedTime, Timeline, doubts, summary};
-use crate::{Consent, Trust};
-
-/// What the user of a state has to know.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Warning {
-    /// A newer snapshot is damaged, so more of the log is read.
-    AvoidedSnapshot(DamagedSnapshot),
-    /// The given snapshot may have another history than the log, which the policy accepts.
-    DoubtfulSnapshot(String),
-    /// Only the changes since this time are read.
-    ChangesOnly(Ts),
-    /// Changes are missing, which the policy accepts.
-    AcceptedGaps(String),
-    /// Nothing proves that the log has every change: when, and why.
-    UnknownCompleteness(String),
-    /// The cluster was changed past the log.
-    Unlogged(UnloggedChange),
-    /// The latest time that can be restored is much older than the log.
-    StaleCheckpoint(Advice),
-    /// `latest` is the newest proven time, although the log continues.
-    UnprovenTail {
-        /// The time that is read.
-        proven: Ts,
-        /// The end of the log.
-        end: Ts,
-    },
-    /// A long-term state has a JuiceFS volume, whose bucket may no longer have the contents of that time.
-    OldContents,
-}
-
-impl Warning {
-    /// Whether the user has asked for what it warns of.
-    pub fn is_accepted_risk(&self) -> bool {
-        matches!(self, Warning::ChangesOnly(_) | Warning::AcceptedGaps(_))
-    }
-}
-
-impl fmt::Display for Warning {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Warning::StaleCheckpoint(text) => f.write_str(text),
-            Warning::UnprovenTail { proven, end } => write!(
-                f,
-                "`latest` is {}, the newest proven time. The log continues without a proof until {}: to read that, specify `{end}` as the time, and `--accept-doubts`",
-                time::show(*proven).local,
-                time::show(*end).local
-            ),
-            Warning::OldContents => f.write_str(CONTENTS_NOTICE),
-            Warning::UnknownCompleteness(why) => write!(f, "completeness is unknown {why}"),
-            Warning::Unlogged(change) => write!(
-                f,
-                "{}. {} in a restore to a later time, up to the next snapshot of the cluster",
-                doubts::describe_unlogged(change),
-                doubts::effect_of(change)
-            ),
-            Warning::AvoidedSnapshot(DamagedSnapshot { at, what }) => {
-                write!(
-                    f,
-                    "the snapshot of {} is damaged and is not used: {what}",
-                    at.local
-                )
-            }
-            Warning::ChangesOnly(from) => write!(
-                f,
-                "only the changes since {} were restored. Data that was written before is missing, and applications may not start.",
-                time::show(*from).local
-            ),
-            Warning::AcceptedGaps(what) | Warning::DoubtfulSnapshot(what) => {
-                write!(f, "the result may be wrong: {what}")
-            }
-        }
-    }
-}
-
-impl From<&Warning> for Advice {
-    fn from(warning: &Warning) -> Self {
-        match warning {
-            Warning::StaleCheckpoint(advice) => advice.clone(),
-            other => other.to_string().into(),
-        }
-    }
-}
+use crate::completeness::LogProof;
+use crate::meanwhile::Watch;
+use crate::request::{RequestedTime, VolumeRename};
+use crate::snapshot_folders::{folder_of, list_path};
+use crate::states::{self, State};
+use crate::tidb::DdlReport;
+use crate::trust::{Consent, Trust};
+use crate::volumes_read::VolumesRead;
+use crate::warning::Warning;
+use crate::{Timeline, summary};
 
 /// How a state is read, or written to a target.
 #[derive(Clone, Copy)]
@@ -153,18 +69,54 @@ impl Default for Writing<'_> {
     }
 }
 
-/// See the module. Only [`Timeline::at`] makes one of a log.
+/// A state that a command reads. Only [`LogSource::open`] makes one of a log.
 pub struct CheckedState {
-    plan: RestorePlan,
-    /// `None` for a snapshot that lies by itself.
-    origin: Option<Origin>,
-    volumes: Arc<VolumesRead>,
+    /// The slices of the log; none if a snapshot is restored alone.
+    pub slices: Plan,
+    /// Where the log lies, or the snapshot.
+    pub storage: SharedStorage,
+    /// Clock, threads, randomness and memory.
+    pub env: Env,
+    /// The snapshot with which the restore begins.
+    pub base: Option<Base>,
+    /// Changes up to this, inclusive, are restored.
+    pub restored: Ts,
+    /// How `restored` was given.
+    pub requested: RequestedTime,
+    /// The one volume that is restored; everything if `None`.
+    pub volume: Option<VolumeRename>,
+    /// What is known of the log; `None` if a snapshot is restored alone.
+    pub log: Option<LogState>,
+    /// `None` for a snapshot that belongs to no log.
+    pub(crate) provenance: Option<Provenance>,
+    pub(crate) volumes: Arc<VolumesRead>,
+    pub(crate) ddl: Option<DdlReport>,
     found_damaged_snapshot: AtomicBool,
-    ddl: Option<DdlReport>,
+}
+
+/// What is known of a log that is restored.
+pub struct LogState {
+    /// The archive.
+    pub timeline: Timeline,
+    /// The archive does not prove that there was nothing before it.
+    pub changes_only: bool,
+    /// RawKV data that `log start` found.
+    pub raw_keys: Option<RawKeys>,
+    /// Whether everything is there.
+    pub completeness: LogProof,
+    /// The snapshot with which the restore begins, with the files of all volumes.
+    pub whole_base: Option<Base>,
+}
+
+impl LogState {
+    /// Whether nothing is known to be missing.
+    pub fn is_complete(&self) -> bool {
+        self.completeness.verdict() != Completeness::Gaps
+    }
 }
 
 /// What was decided when a state was taken from a timeline.
-pub(super) struct Origin {
+pub(crate) struct Provenance {
     pub timeline: Timeline,
     pub watch: Watch,
     pub facts: Facts,
@@ -177,7 +129,7 @@ pub(super) struct Origin {
     pub warnings: Vec<Warning>,
 }
 
-impl Origin {
+impl Provenance {
     /// Returns all warnings, with one for each kind of unlogged change.
     pub fn warnings(&self, at: Ts) -> Vec<Warning> {
         let (mut all, mut kinds) = (self.warnings.clone(), BTreeSet::new());
@@ -192,46 +144,105 @@ impl Origin {
     }
 }
 
-/// What a state passes on to the one that replaces it.
-pub(super) struct Predecessor {
-    requested: RequestedTime,
-    /// A [`Progress`] takes only one observer.
-    volumes: Arc<VolumesRead>,
-}
-
-impl Deref for CheckedState {
-    type Target = RestorePlan;
-
-    fn deref(&self) -> &RestorePlan {
-        &self.plan
-    }
-}
-
 impl CheckedState {
-    pub(super) fn new(plan: RestorePlan, origin: Option<Origin>) -> Self {
+    pub(crate) fn new(slices: Plan, storage: SharedStorage, env: Env) -> Self {
         CheckedState {
-            plan,
-            origin,
+            restored: slices.restored,
+            slices,
+            storage,
+            env,
+            base: None,
+            requested: RequestedTime::Absolute,
+            volume: None,
+            log: None,
+            provenance: None,
             volumes: Arc::default(),
-            found_damaged_snapshot: AtomicBool::new(false),
             ddl: None,
+            found_damaged_snapshot: AtomicBool::new(false),
         }
     }
 
-    /// All keys of a snapshot that belongs to no log.
-    pub async fn of_snapshot(base: Base, env: Env) -> Result<Self, Failure> {
-        Ok(Self::new(RestorePlan::of_snapshot(base, env).await?, None))
+    /// Opens all keys of a snapshot that belongs to no log.
+    pub async fn of_snapshot(mut base: Base, env: Env) -> Result<Self, Failure> {
+        let head = Head::read(&base.storage, &base.folder).await?;
+        base.ranges = wanted(&head.map(|head| head.ranges()).unwrap_or_default());
+        let mut slices = Plan::of_snapshot(base.storage.uri(), base.ts, &env);
+        slices.ranges.clone_from(&base.ranges);
+        let mut state = Self::new(slices, base.storage.clone(), env);
+        state.base = Some(base);
+        Ok(state)
+    }
+
+    /// Whether the archive holds every change that is read. A snapshot that is restored alone does.
+    pub fn completeness(&self) -> Completeness {
+        let log = self.log.as_ref();
+        log.map_or(Completeness::Proven, |log| log.completeness.verdict())
+    }
+
+    /// Whether the archive has nothing that could be restored.
+    pub fn is_empty(&self) -> bool {
+        let has_files = self
+            .base
+            .as_ref()
+            .is_some_and(|base| !base.files.is_empty());
+        self.slices.reads.is_empty() && !has_files
+    }
+
+    /// The failure of a reader that would get nothing: that must not look like a success.
+    pub fn nothing_to_read(&self) -> Failure {
+        let what = format!("the archive holds no data at {}", time::line(self.restored));
+        let failure = |what| Failure::new(Code::NothingToRestore, what).at(&self.slices.uri);
+        // An empty snapshot does not tell whether the keys were deleted before it.
+        if self.is_empty() || self.log.is_none() {
+            return failure(what);
+        }
+        failure(format!(
+            "{what}: all keys had been deleted, or none was committed yet"
+        ))
+        .action(advice![
+            "choose an earlier point in time, before the deletion; ",
+            command!["diff", Archive, "--since TIME"],
+            " lists the changes with their times"
+        ])
+    }
+
+    /// Fails if changes are missing, which the policy has accepted.
+    pub fn refuse_gaps(&self) -> Result<(), Failure> {
+        self.log
+            .as_ref()
+            .map_or(Ok(()), |log| log.completeness.require())
+    }
+
+    /// The encoded keys of the target that the restore writes to.
+    pub fn target_ranges(&self) -> Vec<EncodedRange> {
+        let rewrite = self.volume.as_ref().map(VolumeRename::rewrite);
+        target_ranges(&self.slices, &rewrite.unwrap_or_default())
+    }
+
+    /// The same as raw keys.
+    pub fn target_keys(&self) -> Vec<RawRange> {
+        let ranges = self.target_ranges();
+        ranges.iter().filter_map(EncodedRange::user_keys).collect()
+    }
+
+    /// Options for the restore-worker.
+    pub fn worker_options(&self, temp_dir: PathBuf) -> RestoreOptions {
+        let rewrite = self.volume.as_ref().map(VolumeRename::rewrite);
+        RestoreOptions {
+            rewrite: rewrite.unwrap_or_default(),
+            ..RestoreOptions::rocks(temp_dir, self.env.clone())
+        }
     }
 
     /// What its user has to know.
     pub fn warnings(&self) -> Vec<Warning> {
-        let origin = self.origin.as_ref();
+        let origin = self.provenance.as_ref();
         origin.map_or_else(Vec::new, |origin| origin.warnings(self.restored))
     }
 
     /// Its snapshot, if the archive has chosen one.
     pub fn snapshot(&self) -> Option<&Snapshot> {
-        self.origin.as_ref()?.snapshot.as_ref()
+        self.provenance.as_ref()?.snapshot.as_ref()
     }
 
     /// The long-term state that it is read from. Its snapshot is then that state, to which no other snapshot may refer.
@@ -246,45 +257,27 @@ impl CheckedState {
 
     /// Like [`CheckedState::trust`], for a reader that delivers an earlier time from the same log.
     pub fn trust_at(&self, at: Ts, purpose: Purpose) -> Trust {
-        let (mut facts, begin) = match &self.origin {
+        let (mut facts, begin) = match &self.provenance {
             Some(origin) => (origin.facts.clone(), origin.begin),
             None => (Facts::default(), verdict::Origin::snapshot(at, at)),
         };
         facts.has_r_keys |= self.volumes.has_r_keys();
         let verdict = facts.for_purpose(purpose).judge_from(begin, at);
-        let origin = self.origin.as_ref();
+        let origin = self.provenance.as_ref();
         let archive = origin.map(|origin| origin.timeline.archive());
         let consent = origin.map(|origin| origin.consent).unwrap_or_default();
-        Trust::of(verdict, archive, consent).with_plan(&self.plan, at, self.ddl())
+        let proof = self.log.as_ref().map(|log| &log.completeness);
+        Trust::of(verdict, archive, consent).with_log(
+            &self.slices.uri,
+            proof,
+            at == self.restored,
+            self.ddl(),
+        )
     }
 
     /// The result of [`CheckedState::examine_ddl`]; `None` before that, and without TiDB.
     pub fn ddl(&self) -> Option<&DdlReport> {
         self.ddl.as_ref()
-    }
-
-    /// Reads the DDL jobs of TiDB, and adds the result to the facts of its verdict.
-    pub async fn examine_ddl(&mut self, temp_dir: &Path) -> Result<(), Failure> {
-        let (Some(log), None, None) = (&self.plan.log, &self.plan.volume, &self.ddl) else {
-            return Ok(());
-        };
-        let report = Box::pin(tidb::examine(self, log, temp_dir)).await?;
-
-        if let (Some(origin), Some(report)) = (&mut self.origin, &report) {
-            report.add_to(&mut origin.facts);
-        }
-        self.ddl = report;
-        Ok(())
-    }
-
-    /// Calls [`CheckedState::examine_ddl`] if the schema has changed since the snapshot. After a failure, the verdict stands.
-    pub async fn review_schema_changes(&mut self, temp_dir: &Path) {
-        if let Some(origin) = &self.origin
-            && tidb::needs_review(&origin.facts, &self.trust(Purpose::Keys), self.restored)
-            && let Err(failure) = self.examine_ddl(temp_dir).await
-        {
-            tracing::warn!(reason = failure.what, "the DDL jobs of TiDB cannot be read");
-        }
     }
 
     /// Looks for keys that begin with `r` in the restored cluster, if their changes may be missing. No process reads all records of a
@@ -324,24 +317,6 @@ impl CheckedState {
     /// Whether reading it has shown that a file of its snapshot is damaged.
     pub fn found_damaged_snapshot(&self) -> bool {
         self.found_damaged_snapshot.load(Relaxed)
-    }
-
-    /// Its plan, for a reader that narrows it.
-    pub fn plan_mut(&mut self) -> &mut RestorePlan {
-        &mut self.plan
-    }
-
-    pub(super) fn into_predecessor(self) -> Predecessor {
-        Predecessor {
-            requested: self.plan.requested,
-            volumes: self.volumes,
-        }
-    }
-
-    pub(super) fn after(mut self, predecessor: Predecessor) -> Self {
-        self.plan.requested = predecessor.requested;
-        self.volumes = predecessor.volumes;
-        self
     }
 
     /// The partitions into which it is divided.
@@ -387,19 +362,15 @@ impl CheckedState {
         options: RestoreOptions,
         progress: Arc<Progress>,
     ) -> Result<Outcome, Failure> {
-        self.volumes.watch(&progress);
-        let guarded = GuardedTarget {
-            target,
-            state: self,
-        };
+        self.watch_volumes(&progress);
         let defaults = Default::default();
         let restore = self.restore(writing, &options, &defaults);
         let ended = if writing.needs_scan_digest {
-            Box::pin(restore.run(&guarded, options, progress.clone())).await
+            Box::pin(restore.run(target, options, progress.clone())).await
         } else {
-            Box::pin(restore.run_without_sha256(&guarded, options, progress.clone())).await
+            Box::pin(restore.run_without_sha256(target, options, progress.clone())).await
         };
-        self.conclude(ended, writing, &progress).await
+        self.conclude(ended, writing.is_durable, &progress).await
     }
 
     /// Reads all records, and calls `visit` with each partition, on several threads at a time. Discard its output after a failure.
@@ -410,14 +381,8 @@ impl CheckedState {
         options: RestoreOptions,
         progress: Arc<Progress>,
     ) -> Result<Outcome, Failure> {
-        self.volumes.watch(&progress);
-        let checked_volumes = self.checked_volumes().cloned();
-        let visitor: PartitionVisitor = Arc::new(move |reader| {
-            if let Some(volumes) = &checked_volumes {
-                volumes.refuse_replaced()?;
-            }
-            Ok(visit(reader)?)
-        });
+        self.watch_volumes(&progress);
+        let visitor: PartitionVisitor = Arc::new(move |reader| Ok(visit(reader)?));
         let defaults = Default::default();
         let restore = self.restore(writing, &options, &defaults);
         let reading = restore.read(
@@ -427,7 +392,7 @@ impl CheckedState {
             writing.needs_scan_digest,
         );
         let ended = Box::pin(reading).await;
-        self.conclude(ended, writing, &progress).await
+        self.conclude(ended, writing.is_durable, &progress).await
     }
 
     /// Reads all records only to check them, and to compute their digests.
@@ -440,25 +405,54 @@ impl CheckedState {
             .await
     }
 
-    async fn conclude(
+    /// Prepares to read single partitions of `index`. Pass each result to [`CheckedState::conclude`].
+    pub fn partition_source<'a>(
+        &'a self,
+        index: &'a PartitionIndex,
+        versions: Versions,
+        options: &'a RestoreOptions,
+        progress: &'a Arc<Progress>,
+    ) -> Result<PartitionSource<'a>, Failure> {
+        self.watch_volumes(progress);
+        let base = self.base.as_ref();
+        PartitionSource::new(
+            base,
+            &self.slices,
+            &self.storage,
+            index,
+            versions,
+            options,
+            progress,
+        )
+        .map_err(|error| restore_failure(&error, false, 0))
+    }
+
+    /// Returns the result of a read, or the failure to report. With `is_durable`, that states what the target holds.
+    pub async fn conclude<T>(
         &self,
-        ended: Result<Outcome, RestoreError>,
-        writing: Writing<'_>,
+        ended: Result<T, RestoreError>,
+        is_durable: bool,
         progress: &Progress,
-    ) -> Result<Outcome, Failure> {
-        let is_touched = writing.is_durable && progress.target_touched();
+    ) -> Result<T, Failure> {
+        let is_touched = is_durable && progress.target_touched();
         let (_, records) = progress.ingested_amount();
-        if let Err(refusal) = self.refuse_replaced_volume() {
+        if let Some(Err(refusal)) = self.checked_volumes().map(|all| all.refuse_replaced()) {
             return Err(stopped(refusal, is_touched, records));
         }
-        match ended {
-            Ok(outcome) => Ok(outcome),
-            Err(RestoreError::Visitor(error)) => Err(error
-                .downcast_ref()
-                .cloned()
-                .unwrap_or_else(|| Failure::from_error(Code::Internal, &*error))),
-            Err(error) => Err(self.failure_of(&error, is_touched, records).await),
-        }
+        let error = match ended {
+            Ok(value) => return Ok(value),
+            Err(error) => error,
+        };
+        let original = match &error {
+            RestoreError::Visitor(error) => error.downcast_ref::<Failure>(),
+            RestoreError::Target(error) => error.original(),
+            _ => None,
+        };
+        Err(match original.cloned() {
+            Some(failure) if !is_durable || failure.code == Code::RestoreAborted => failure,
+            Some(failure) => stopped(failure, is_touched, records),
+            None => Box::pin(self.failure_of(&error, is_touched, records)).await,
+        })
     }
 
     /// Explains why it could not be read, and records a damaged object. Later readers avoid a damaged snapshot.
@@ -471,11 +465,11 @@ impl CheckedState {
         let failure = self
             .explain(restore_failure(error, is_touched, records))
             .await;
-        if let (RestoreError::Damage(damage), Some(origin)) = (error, &self.origin) {
+        if let (RestoreError::Damage(damage), Some(origin)) = (error, &self.provenance) {
             Box::pin(origin.timeline.record_log_damage(damage, &failure)).await;
         }
         let (RestoreError::Damage(damage), Some(origin), Some(base)) =
-            (error, &self.origin, &self.base)
+            (error, &self.provenance, &self.base)
         else {
             return failure;
         };
@@ -510,25 +504,29 @@ impl CheckedState {
 
     /// Names a truncation as the cause of a failure, if one has removed what was being read.
     pub async fn explain(&self, failure: Failure) -> Failure {
-        match &self.origin {
+        match &self.provenance {
             Some(origin) => origin.watch.explain(failure).await,
             None => failure,
         }
     }
 
-    fn refuse_replaced_volume(&self) -> Result<(), Failure> {
-        self.checked_volumes()
-            .map_or(Ok(()), |volumes| volumes.refuse_replaced())
+    /// Nothing is delivered once the records show that a JuiceFS volume was replaced.
+    fn watch_volumes(&self, progress: &Progress) {
+        self.volumes.watch(progress);
+        if let Some(volumes) = self.checked_volumes().cloned() {
+            progress.guard(Arc::new(move || volumes.refuse_replaced().is_ok()));
+        }
     }
 
     fn checked_volumes(&self) -> Option<&Arc<VolumesRead>> {
-        let origin = self.origin.as_ref();
+        let origin = self.provenance.as_ref();
         origin
             .is_none_or(|origin| origin.checks_volumes)
             .then_some(&self.volumes)
     }
 
-    fn restore<'a>(
+    /// Returns the driver of the library for this state. The last argument has the defaults of `writing`.
+    pub fn restore<'a>(
         &'a self,
         writing: Writing<'a>,
         options: &RestoreOptions,
@@ -544,68 +542,5 @@ impl CheckedState {
             index: writing.index,
             known_files: writing.known_files.unwrap_or(known_files),
         }
-    }
-}
-
-/// Passes nothing on once a volume is known to have been replaced.
-struct GuardedTarget<'a> {
-    target: &'a dyn Target,
-    state: &'a CheckedState,
-}
-
-impl GuardedTarget<'_> {
-    fn check(&self) -> Result<(), TargetError> {
-        let checked = self.state.refuse_replaced_volume();
-        checked.map_err(|refusal| target_error(&refusal))
-    }
-}
-
-#[async_trait]
-#[warn(clippy::missing_trait_methods)]
-impl Target for GuardedTarget<'_> {
-    async fn regions(&self, range: &EncodedRange) -> Result<Vec<TargetRegion>, TargetError> {
-        self.check()?;
-        self.target.regions(range).await
-    }
-
-    async fn prepare(&self, starts: &[Bytes]) -> Result<(), TargetError> {
-        self.check()?;
-        self.target.prepare(starts).await
-    }
-
-    async fn ingest(&self, region: &TargetRegion, ssts: &[SstFile]) -> Result<(), TargetError> {
-        self.target.ingest(region, ssts).await
-    }
-
-    async fn can_fetch(&self, snapshot: &Base) -> bool {
-        self.target.can_fetch(snapshot).await
-    }
-
-    async fn prefetch(
-        &self,
-        region: &TargetRegion,
-        keys: &EncodedRange,
-        snapshot: &Base,
-        files: &[&File],
-    ) -> Result<(), TargetError> {
-        self.target.prefetch(region, keys, snapshot, files).await
-    }
-
-    fn needs_upload(&self, region: &TargetRegion, files: &[&File]) -> bool {
-        self.target.needs_upload(region, files)
-    }
-
-    fn parallelism(&self) -> usize {
-        self.target.parallelism()
-    }
-
-    async fn fetch(
-        &self,
-        region: &TargetRegion,
-        keys: &EncodedRange,
-        snapshot: &Base,
-        files: &[&File],
-    ) -> Result<(), TargetError> {
-        self.target.fetch(region, keys, snapshot, files).await
     }
 }

@@ -1,12 +1,7 @@
 //! An archive as a timeline: which points in time it can restore, and the only way to read one.
 //!
-//! ```text
-//! Timeline::at(time, keys, policy)
-//! ├─ begin.rs          resolves the time, and opens the snapshot that the verdict chooses
-//! ├─ chosen_log.rs     plans what is read of the log
-//! ├─ completeness/     finds what the plan lacks
-//! └─ CheckedState      writes the records to a target; refuses a replaced volume, and records the damage that it finds
-//! ```
+//! [`LogSource::open`] calls the library's [`open`](pitr_restore_worker::open::open), and adds advice, caches and the record of losses.
+//! The resulting [`CheckedState`] is read with a loop, or written to a target.
 //!
 //! All decisions are those of [`pitr_archive::verdict`]; [`recovery_window`] presents them in `gaps` and `status`.
 
@@ -14,12 +9,10 @@ pub mod archive;
 pub mod archive_cost;
 pub mod assessment;
 pub mod base;
-mod begin;
 pub mod br;
 pub mod catalog;
 pub mod check_ages;
 mod checked_state;
-pub mod chosen_log;
 pub mod completeness;
 pub mod daily_work;
 pub mod derivation;
@@ -35,8 +28,10 @@ pub mod last_runs;
 pub mod lineage;
 mod listing_cache;
 pub mod meanwhile;
+mod open_failure;
+mod opening;
 pub mod past_log;
-pub mod plan;
+mod point_in_time;
 pub mod present;
 pub mod recovery_window;
 pub mod references;
@@ -55,6 +50,7 @@ pub mod truncation_point;
 mod trust;
 pub mod upgrade;
 pub mod volumes_read;
+mod warning;
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -64,7 +60,7 @@ use pitr_archive::inventory::{Inventory, LastCheck, Query};
 use pitr_archive::open::ArchiveInfo;
 use pitr_archive::plan::KeyIndexLimits;
 use pitr_archive::snapshots::Snapshot;
-use pitr_archive::{Archive, Damage, Env};
+use pitr_archive::{Archive, ArchiveError, Damage, Env};
 use pitr_failure::Failure;
 use pitr_format::Ts;
 use pitr_format::catalog::{Catalog, DamagedObject};
@@ -75,14 +71,15 @@ use pitr_storage::SharedStorage;
 
 pub use pitr_archive::snapshots::head as snapshot_head;
 
-pub use self::begin::{checkpoint_or, latest, resolve};
-pub use self::checked_state::{CheckedState, Warning, Writing};
+pub use self::checked_state::{CheckedState, LogState, Writing};
 pub use self::listing_cache::ListingCache;
-pub use self::request::{
-    Begin, KeySelection, LogSource, Policy, RequestedTime, VolumeRename, When,
-};
+pub use self::opening::{Choice, PlanCache};
+pub use self::point_in_time::{checkpoint_or, latest, resolve};
+pub use self::request::{KeySelection, LogSource, Policy, RequestedTime, VolumeRename, When};
 pub use self::trust::{Consent, Trust};
+pub use self::warning::Warning;
 pub use pitr_archive::verdict::Purpose;
+pub use pitr_restore_worker::open::Begin;
 
 /// See the module. Clones share the damage that they find.
 #[derive(Clone)]
@@ -103,18 +100,6 @@ pub struct Timeline {
     pub is_read_only: bool,
     /// When queries use the key sections of the index.
     pub key_index: KeyIndexLimits,
-}
-
-/// See [`Timeline::choice_for`].
-pub struct Choice {
-    /// The point in time.
-    pub restored: Ts,
-    /// The snapshot; `None` for the log alone.
-    pub base: Option<Base>,
-    /// Whether that is a long-term state, from which no log continues.
-    pub is_long_term: bool,
-    /// What its user has to know.
-    pub warnings: Vec<Warning>,
 }
 
 impl Timeline {
@@ -156,52 +141,31 @@ impl Timeline {
         })
     }
 
-    /// The state of some keys at a point in time. Fails if it could be wrong, unless `policy` accepts that risk.
-    pub async fn at(
-        &self,
-        when: &When,
-        keys: &KeySelection,
-        policy: &Policy,
-    ) -> Result<CheckedState, Failure> {
-        Box::pin(self.source(when, keys, policy).open()).await
-    }
-
-    fn source(&self, when: &When, keys: &KeySelection, policy: &Policy) -> LogSource {
-        LogSource {
-            keys: keys.clone(),
-            policy: policy.clone(),
-            ..LogSource::at(self.clone(), when.clone())
-        }
-    }
-
-    /// What [`Timeline::at`] would begin with. Nothing is proven by this.
-    pub async fn choice_for(
-        &self,
-        when: &When,
-        keys: &KeySelection,
-        policy: &Policy,
-    ) -> Result<Choice, Failure> {
-        Ok(self
-            .source(when, keys, policy)
-            .choose()
-            .await?
-            .into_choice())
-    }
-
     /// Loads the input of the verdict for all keys of the log. With a `time`, it answers only for that and for the latest one.
     pub async fn inventory(&self, time: Option<Ts>) -> Result<Inventory, Failure> {
-        self.load_inventory(&self.query(&self.ranges, time)).await
+        let query = self.query(&self.ranges, time);
+        Ok(self.load_inventory(&self.archive, &query).await?)
     }
 
-    async fn load_inventory(&self, query: &Query) -> Result<Inventory, Failure> {
+    pub(crate) async fn load_inventory(
+        &self,
+        archive: &Archive,
+        query: &Query,
+    ) -> Result<Inventory, ArchiveError> {
         let Some(cache) = &self.listing_cache else {
-            return Ok(Box::pin(Inventory::load(&self.archive, query)).await?);
+            return Box::pin(Inventory::load(archive, query)).await;
         };
-        let (check, listed) = (
-            LastCheck::read(self.storage()).await?,
-            cache.objects(&self.archive).await?,
-        );
-        Ok(Box::pin(Inventory::load_with(&self.archive, query, check, &listed)).await?)
+        let check = LastCheck::read(self.storage()).await?;
+        let listed = cache.objects(archive).await?;
+        Box::pin(Inventory::load_with(archive, query, check, &listed)).await
+    }
+
+    /// Returns the same timeline for another view of its archive, such as one with a later checkpoint.
+    pub(crate) fn with_archive(&self, archive: Archive) -> Self {
+        Timeline {
+            archive,
+            ..self.clone()
+        }
     }
 
     /// What the inventory of these keys is loaded with.

@@ -1,18 +1,14 @@
 //! What a reader asks of a [`Timeline`]: the time, the keys, and the risks that its user accepts.
 
-use pitr_failure::Failure;
 use pitr_format::Ts;
 use pitr_foundation::ranges::RawRange;
 use pitr_foundation::time::{self, Point};
-use pitr_restore_worker::base::Base;
+use pitr_restore_worker::open::{Begin, Time};
 use pitr_restore_worker::rewrite::Rewrite;
 use pitr_volume::ranges::{SEPARATOR, range_of};
 use serde::{Deserialize, Serialize};
 
-use super::br::TableBase;
-use super::chosen_log::ChosenLog;
-use super::states::choice;
-use super::{CheckedState, Consent, Timeline};
+use super::{Consent, Timeline};
 
 /// A point in time as it was given. The default is the latest one that can be restored.
 #[derive(Clone, Debug, Default)]
@@ -32,6 +28,14 @@ impl When {
     /// Returns the time, unless it depends on where the archive ends.
     pub fn fixed(&self) -> Option<Ts> {
         self.point.as_ref()?.resolve(self.now, None).ok()
+    }
+
+    /// Returns it as the library takes it.
+    pub fn time(&self) -> Time {
+        match &self.point {
+            Some(Point::Instant(physical)) => Time::Millisecond(*physical),
+            _ => self.fixed().map_or(Time::Latest, Time::At),
+        }
     }
 
     /// A relative one counts back from the clock of this machine.
@@ -121,37 +125,6 @@ impl VolumeRename {
     }
 }
 
-/// What provides the data that is older than the log which is read.
-#[derive(Clone, Default)]
-pub enum Begin {
-    /// The newest usable snapshot in the archive, or nothing if the log has everything.
-    #[default]
-    Newest,
-    /// The snapshot of this time in the archive, as long as it has all of its files; else [`Begin::Newest`].
-    Preferred(Ts),
-    /// The long-term state of the requested time.
-    LongTerm,
-    /// This snapshot.
-    Given(Box<Base>),
-    /// A backup of tables. Keys other than the rows that it covers are refused.
-    Tables(TableBase),
-    /// Nothing, although the archive may not prove that there was nothing before.
-    LogOnly,
-    /// What the reader already has of this time: only later changes are read.
-    After(Ts),
-}
-
-impl Begin {
-    /// What `--snapshot` and `--log-only` ask for.
-    pub fn of(base: Option<Base>, log_only: bool) -> Self {
-        match base {
-            Some(base) => Begin::Given(Box::new(base)),
-            None if log_only => Begin::LogOnly,
-            None => Begin::Newest,
-        }
-    }
-}
-
 /// How a state is put together, and which risks are accepted. The default accepts none.
 #[derive(Clone, Default)]
 pub struct Policy {
@@ -185,7 +158,7 @@ impl Policy {
     }
 }
 
-/// A timeline with the arguments of [`Timeline::at`].
+/// The request of a command for a state of an archive.
 #[derive(Clone)]
 pub struct LogSource {
     /// The archive.
@@ -199,6 +172,16 @@ pub struct LogSource {
 }
 
 impl LogSource {
+    /// Selects some keys at a point in time.
+    pub fn new(timeline: &Timeline, when: &When, keys: &KeySelection, policy: &Policy) -> Self {
+        LogSource {
+            timeline: timeline.clone(),
+            when: when.clone(),
+            keys: keys.clone(),
+            policy: policy.clone(),
+        }
+    }
+
     /// Everything in the archive, up to its end.
     pub fn whole(timeline: Timeline) -> Self {
         LogSource::at(timeline, When::default())
@@ -214,77 +197,10 @@ impl LogSource {
         }
     }
 
-    /// See [`Timeline::at`].
-    pub async fn open(&self) -> Result<CheckedState, Failure> {
-        Box::pin(self.choose().await?.check()).await
-    }
-
-    /// Like [`LogSource::open`], but reads only the metadata of the selected keys if the index allows that.
-    pub async fn open_by_keys(&self) -> Result<CheckedState, Failure> {
-        let mut chosen = self.choose().await?;
-        chosen.plan_by_keys(u64::MAX).await;
-        Box::pin(chosen.check()).await
-    }
-
-    /// The first half of [`LogSource::open`], which reads no metadata of the log.
-    pub async fn choose(&self) -> Result<ChosenLog, Failure> {
-        // Every reader contains this future, and an unoptimized build has several copies of it on the stack.
-        Box::pin(ChosenLog::of(self)).await
-    }
-
     /// The same request with another beginning.
     pub fn with_begin(&self, begin: Begin) -> Self {
         let mut source = self.clone();
         source.policy.begin = begin;
         source
-    }
-
-    /// The request for the long-term state of its time, if that may stand in for the log.
-    pub(super) fn as_long_term(&self) -> Option<Self> {
-        let archive = self.timeline.archive();
-        let at = self
-            .when
-            .fixed()
-            .filter(|at| *at >= archive.info.log_min())?;
-        let is_snapshot = archive.catalog().snapshots.iter().any(|it| it.at == at);
-        let is_free = match self.policy.begin {
-            // Workers and resumed restores name the state by its time. Proofs name a snapshot, for which nothing else may stand in.
-            Begin::Preferred(preferred) => preferred == at && !is_snapshot,
-            ref other => matches!(other, Begin::Newest),
-        };
-        is_free.then(|| self.with_begin(Begin::LongTerm))
-    }
-
-    /// Whether its time is that of a long-term state before the log. Fails for a time between such states. A time of the log takes no
-    /// request.
-    pub async fn is_before_log(&self) -> Result<bool, Failure> {
-        let is_free = matches!(self.policy.begin, Begin::Newest | Begin::Preferred(_));
-        Ok(is_free
-            && choice::before_log(&self.timeline, &self.when)
-                .await?
-                .is_some())
-    }
-
-    /// After `failed` could not be read: the same state from other objects, if its snapshot was damaged and the archive has another
-    /// complete way there. Returns `failure` otherwise.
-    pub async fn reopen(
-        &self,
-        failed: CheckedState,
-        failure: Failure,
-    ) -> Result<CheckedState, Failure> {
-        if !failed.found_damaged_snapshot() || matches!(self.policy.begin, Begin::Given(_)) {
-            return Err(failure);
-        }
-        let policy = Policy {
-            accept_destroyed: self.policy.accept_destroyed,
-            accept_doubts: self.policy.accept_doubts,
-            ignores_volumes: self.policy.ignores_volumes,
-            ..Policy::default()
-        };
-        let (when, predecessor) = (When::at(failed.restored), failed.into_predecessor());
-        match self.timeline.at(&when, &self.keys, &policy).await {
-            Ok(state) if !state.is_snapshot_in_doubt() => Ok(state.after(predecessor)),
-            _ => Err(failure),
-        }
     }
 }

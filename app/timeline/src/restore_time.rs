@@ -6,7 +6,7 @@ use pitr_foundation::time;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::plan::RestorePlan;
+use crate::CheckedState;
 
 /// What a restore to some moment reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -21,7 +21,7 @@ pub struct ReadAmounts {
 
 impl ReadAmounts {
     /// Those of a plan.
-    pub fn of(plan: &RestorePlan) -> Self {
+    pub fn of(plan: &CheckedState) -> Self {
         let base = plan.base.as_ref();
         let (write, default) = (&plan.slices.write, &plan.slices.default);
         let begin = match (base, &plan.log) {

@@ -13,11 +13,10 @@ use std::ops::Deref;
 use pitr_archive::Archive;
 use pitr_archive::verdict::{Cause, Gap, Grade, Verdict};
 use pitr_failure::{Code, Exit, Failure, advice, command};
-use pitr_format::Ts;
 use pitr_format::catalog::UnloggedKind;
 
+use crate::completeness::LogProof;
 use crate::doubts;
-use crate::plan::RestorePlan;
 use crate::tidb::DdlReport;
 
 /// The risks that a user has accepted.
@@ -76,20 +75,27 @@ impl Trust {
         }
     }
 
-    /// Adds what only a plan knows: the gaps that it reads around, and the DDL jobs that explain a loss.
-    pub(super) fn with_plan(mut self, plan: &RestorePlan, at: Ts, ddl: Option<&DdlReport>) -> Self {
-        let inexact = known_loss(&self.verdict, ddl).map(|loss| loss.at(&plan.slices.uri));
-        // The gaps of the plan may all lie after an earlier time that is judged.
-        let gap = plan
-            .refuse_gaps()
-            .err()
-            .filter(|_| at == plan.restored || self.grade == Grade::Refused);
+    /// Adds the gaps that a reader passes, and the DDL jobs that explain a loss. Without `is_at_end`, an earlier time than that of the
+    /// proof is judged.
+    pub(crate) fn with_log(
+        mut self,
+        uri: &str,
+        proof: Option<&LogProof>,
+        is_at_end: bool,
+        ddl: Option<&DdlReport>,
+    ) -> Self {
+        let inexact = known_loss(&self.verdict, ddl).map(|loss| loss.at(uri));
+        // The gaps of the proof may all lie after an earlier time.
+        let mut gap = None;
+        if is_at_end || self.grade == Grade::Refused {
+            gap = proof.and_then(|proof| proof.require().err());
+        }
         self.is_loss_of_meta = gap.is_none() && is_loss_of_meta(&self.verdict, ddl);
         self.loss = gap.or(inexact);
         // A stray log file is usually harmless, but it is more than a lack of proof.
-        if let (Some(doubt), Some(log)) = (&mut self.doubt, &plan.log)
-            && !log.completeness.logs_without_meta.is_empty()
-            && let Some(why) = log.completeness.why_unknown()
+        if let (Some(doubt), Some(proof)) = (&mut self.doubt, proof)
+            && !proof.logs_without_meta.is_empty()
+            && let Some(why) = proof.why_unknown()
         {
             doubt.what = format!("completeness is unknown {why}");
         }

@@ -7,15 +7,32 @@ use super::chains::MissingMetas;
 use super::map::Stretch;
 use crate::damage::Damage;
 
-/// Whether an archive holds everything.
+/// The verdict on an archive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[cfg_attr(
+    feature = "json",
+    derive(serde::Serialize, schemars::JsonSchema),
+    serde(rename_all = "lowercase"),
+    schemars(rename = "Verdict")
+)]
 pub enum Completeness {
-    /// Its metas prove it.
+    /// The metadata proves that every change is there.
     Proven,
-    /// A part was written by somebody whose metas prove nothing. Nothing is known to be missing.
+    /// A part was written by somebody who leaves no proof. Nothing is known to be missing.
     Unknown,
-    /// Something is missing.
+    /// Changes are missing.
     Gaps,
+}
+
+impl Completeness {
+    /// Returns its name in JSON documents.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Completeness::Proven => "proven",
+            Completeness::Unknown => "unknown",
+            Completeness::Gaps => "gaps",
+        }
+    }
 }
 
 /// What the metas of an archive cover.

@@ -8,7 +8,7 @@ use pitr_storage::StorageError;
 
 use crate::damage::Damage;
 use crate::error::ArchiveError;
-use crate::verdict::Gap;
+use crate::verdict::{Cause, Gap};
 
 /// Why this archive or this window cannot be restored.
 #[derive(Debug, thiserror::Error)]
@@ -105,6 +105,17 @@ pub enum PlanError {
 }
 
 impl PlanError {
+    /// Creates the error for a gap that rules out a restore from the archive at `uri`.
+    pub fn of_gap(uri: &str, gap: Gap) -> Self {
+        match gap.cause {
+            Cause::Damaged(damage) => damage.into(),
+            _ => PlanError::Gap {
+                uri: uri.to_owned(),
+                gap: Box::new(gap),
+            },
+        }
+    }
+
     /// What to do about it: only the missing checkpoint may come by itself, or the storage back.
     pub fn class(&self) -> Class {
         match self {

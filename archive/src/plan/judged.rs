@@ -2,6 +2,8 @@
 
 use std::path::Path;
 
+use pitr_format::Ts;
+
 use super::by_keys::{self, KeyIndexLimits};
 use super::error::PlanError;
 use super::model::{Plan, Window};
@@ -9,7 +11,7 @@ use super::unproven::{plan_with_scope, readable};
 use crate::coverage::{self, ProofScope};
 use crate::inventory::{gaps, lost_metas};
 use crate::open::Archive;
-use crate::verdict::{Cause, Facts, Grade, Origin, Verdict};
+use crate::verdict::{Cause, Facts, Gap, Grade, Origin, Verdict};
 
 /// A plan with the proof of exactly the metas that it has read.
 #[non_exhaustive]
@@ -107,18 +109,45 @@ impl JudgedPlan {
         })
     }
 
+    /// Judges a plan that an earlier reader has proven from the same objects. Without `is_proven`, its log had no proof.
+    pub fn of_cached(plan: Plan, mut facts: Facts, origin: Origin, is_proven: bool) -> Self {
+        facts.supersede_proofs(Ts::MAX);
+        facts.supersede_damage();
+        if !is_proven {
+            facts.add_gaps([Gap::new((origin.at, plan.restored), Cause::Unsealed)]);
+        }
+        let mut proof = coverage::Proof::default();
+        proof.objects.start = Some(origin.at);
+        proof.objects.until = plan.restored;
+        JudgedPlan {
+            verdict: facts.judge_from(origin, plan.restored),
+            plan,
+            proof,
+            facts,
+            logs_without_meta: Vec::new(),
+        }
+    }
+
+    /// Returns the decisive gap if the result would be worse than `tolerance`.
+    pub fn refusal(&self, tolerance: Grade) -> Option<Gap> {
+        if tolerance == Grade::Refused {
+            None
+        } else if self.verdict.grade > tolerance {
+            self.verdict.gaps().next().cloned()
+        } else {
+            self.verdict
+                .refusal(self.proof.objects.start, self.plan.restored)
+        }
+    }
+
     /// Fails if the result would be wrong.
     pub fn refuse_gaps(self) -> Result<Self, PlanError> {
-        let Some((Grade::Inexact | Grade::Refused, gap)) = self.verdict.findings().first() else {
-            return Ok(self);
-        };
-        Err(match &gap.cause {
-            Cause::Damaged(damage) => damage.clone().into(),
-            _ => PlanError::Gap {
-                uri: self.plan.uri.clone(),
-                gap: Box::new(gap.clone()),
-            },
-        })
+        match self.verdict.findings().first() {
+            Some((Grade::Inexact | Grade::Refused, gap)) => {
+                Err(PlanError::of_gap(&self.plan.uri, gap.clone()))
+            }
+            _ => Ok(self),
+        }
     }
 }
 

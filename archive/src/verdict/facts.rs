@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use pitr_format::catalog::UnloggedKind;
+use pitr_format::object_name::BACKUP_META;
 use pitr_format::{EncodedRange, Ts, r_keys};
 
 use super::gap::{Cause, Gap, Grade, Origin};
@@ -78,6 +79,18 @@ impl Verdict {
     /// Returns the gaps that affect the restore, the decisive one first.
     pub fn gaps(&self) -> impl Iterator<Item = &Gap> {
         self.findings.iter().map(|(_, gap)| gap)
+    }
+
+    /// Returns the gap that makes a restore to `until` impossible. Without a snapshot, it also needs to know where the log starts.
+    pub fn refusal(&self, log_start: Option<Ts>, until: Ts) -> Option<Gap> {
+        if self.grade == Grade::Refused {
+            return self.gaps().next().cloned();
+        }
+        if log_start.is_some() || self.origin.is_some_and(|origin| origin.is_snapshot) {
+            return None;
+        }
+        let damage = Damage::new(BACKUP_META, "the object is missing");
+        Some(Gap::new((Ts::ZERO, until), Cause::Damaged(damage)))
     }
 
     /// Returns the gaps that make the restore inexact. Most clusters have no keys that begin with `r`, so

@@ -16,7 +16,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use pitr_cluster::etcd::{EtcdClient, EtcdError, Lease, LeaseGuard, WatchedKeys, compare, op};
+use pitr_cluster::etcd::{
+    EtcdClient, EtcdError, Lease, LeaseGuard, LeasedKey, WatchedKeys, compare,
+};
 use pitr_cluster::tasks::TaskError;
 use pitr_proto::etcdserverpb as pb;
 use pitr_proto::mvccpb::KeyValue;
@@ -75,11 +77,9 @@ impl LeaderAuthority {
 /// A candidate that stands for election.
 pub struct Candidate {
     etcd: Arc<EtcdClient>,
-    lease: Lease,
+    /// Its revision is the place in the queue, and the fence.
+    key: LeasedKey,
     _guard: LeaseGuard,
-    key: String,
-    /// When the key was created: its place in the queue, and the fence.
-    revision: i64,
     queue: WatchedKeys,
     /// When PD last confirmed the place in the queue.
     checked_at: Instant,
@@ -95,28 +95,24 @@ impl Candidate {
         let lease = Lease::grant(etcd.clone(), LEASE).await?;
         let guard = lease.guard();
         let key = format!("{election}{:x}", lease.id());
-        let put = op::put_leased(key.clone(), id.to_owned(), lease.id());
-        let absent = compare::absent(key.clone());
-        let read = vec![op::get(key.clone())];
-        let answer = etcd.txn_or(vec![absent], vec![put], read).await?;
-        // A key that exists is ours too: the first answer was lost, and nobody has our lease.
-        let found = answer.read(0).first();
-        let revision = found.map_or(answer.revision, |kv| kv.create_revision);
+        let absent = vec![compare::absent(key.clone())];
+        // The name has the ID of the lease, so a key that exists is this candidate's own.
+        let key = LeasedKey::put_if(lease, key, id.to_owned(), absent)
+            .await?
+            .ok_or(EtcdError::LeaseEnded { call: "Txn" })?;
         Ok(Candidate {
             queue: WatchedKeys::new(etcd.clone(), election),
             checked_at: Instant::now(),
             etcd,
-            lease,
-            _guard: guard,
             key,
-            revision,
+            _guard: guard,
         })
     }
 
     /// Holds in a transaction only while this candidate is in the queue, and so, once it leads,
     /// only while it leads.
     pub fn condition(&self) -> pb::Compare {
-        compare::created_at(self.key.clone(), self.revision)
+        self.key.condition()
     }
 
     /// What this candidate may do while it leads. To be called before anything is collected that may be published.
@@ -125,7 +121,7 @@ impl Candidate {
         mark.renew().await?;
         Ok(LeaderAuthority {
             is_leader: self.condition(),
-            elected: self.revision,
+            elected: self.key.revision(),
             mark,
         })
     }
@@ -173,11 +169,11 @@ impl Candidate {
     fn is_queued(&self) -> bool {
         self.queue
             .iter()
-            .any(|kv| kv.key == self.key && kv.create_revision == self.revision)
+            .any(|kv| kv.key == self.key.key() && kv.create_revision == self.key.revision())
     }
 
     fn ahead(&self) -> impl Iterator<Item = &KeyValue> {
-        let own = self.revision;
+        let own = self.key.revision();
         self.queue.iter().filter(move |kv| kv.create_revision < own)
     }
 
@@ -203,24 +199,24 @@ impl Candidate {
 
     /// Keeps the lease alive; false if it has ended, or may have: no answer for its whole time.
     pub async fn beat(&mut self) -> bool {
-        match timeout(BEAT, self.lease.renew()).await {
+        match timeout(BEAT, self.key.lease.renew()).await {
             Ok(Ok(is_alive)) => return is_alive,
             Ok(Err(error)) => {
                 tracing::debug!(%error, "cannot renew the coordinator's lease")
             }
             Err(_) => {}
         }
-        !self.lease.may_have_expired()
+        !self.key.lease.may_have_expired()
     }
 
     /// See [`Lease::history`].
     pub fn lease_history(&self) -> String {
-        self.lease.history()
+        self.key.lease.history()
     }
 
     /// Leaves the queue, so that the next one need not wait for the lease to end.
     pub async fn resign(self) {
-        if !self.lease.end(BEAT).await {
+        if !self.key.lease.end(BEAT).await {
             tracing::debug!("cannot revoke the coordinator's lease; it will expire");
         }
     }

@@ -14,7 +14,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use pitr_cluster::etcd::{EtcdClient, EtcdError, Lease, LeaseGuard, TxnOutcome, compare, op};
+use pitr_cluster::etcd::{
+    EtcdClient, EtcdError, Lease, LeaseGuard, LeasedKey, TxnOutcome, compare, op,
+};
 use pitr_format::Class;
 use pitr_proto::etcdserverpb as pb;
 use pitr_proto::mvccpb::KeyValue;
@@ -86,9 +88,8 @@ struct Keys {
 }
 
 struct Held {
-    lease: Lease,
-    /// The fence.
-    revision: i64,
+    /// Its revision is the fence.
+    key: LeasedKey,
     /// When the lease was last known to live. Renewals by its guard do not count, so they extend no permit.
     renewed: Instant,
     /// What stands in the leased key.
@@ -127,9 +128,9 @@ impl Seat {
             Attempt::Ours { lease, revision } => (lease, revision),
             Attempt::Others(by) => return Ok(Err(by)),
         };
+        let lease = Lease::existing(keys.etcd.clone(), lease, ttl, renewed);
         let held = Held {
-            lease: Lease::existing(keys.etcd.clone(), lease, ttl, renewed),
-            revision,
+            key: LeasedKey::existing(lease, keys.holder.clone(), revision),
             renewed,
             value,
             taken_by: None,
@@ -171,7 +172,7 @@ impl Seat {
     async fn prolong(&self, held: &mut Held) -> Result<(), SeatError> {
         // From before the question: etcd counts from when it gets it.
         let began = Instant::now();
-        let lives = held.lease.renew().await;
+        let lives = held.key.lease.renew().await;
         if lives.map_err(|error| self.unknown(error))? {
             held.renewed = began;
         } else {
@@ -189,26 +190,24 @@ impl Seat {
         if held.value == value {
             return Ok(());
         }
-        let ours = vec![compare::created_at(self.keys.holder.clone(), held.revision)];
-        let put = op::put_leased(self.keys.holder.clone(), value.clone(), held.lease.id());
-        match self.keys.etcd.txn(ours, vec![put]).await {
-            Ok(answer) if answer.succeeded => {
+        match held.key.update(value.clone()).await {
+            Ok(true) => {
                 held.value = value;
                 Ok(())
             }
-            Ok(_) | Err(EtcdError::LeaseEnded { .. }) => self.check(&mut held).await,
+            Ok(false) => self.check(&mut held).await,
             Err(error) => Err(self.unknown(error)),
         }
     }
 
     /// Keeps the lease alive while [`Seat::renew`] is late, until the result is dropped.
     pub async fn guard_lease(&self) -> LeaseGuard {
-        self.held.lock().await.lease.guard()
+        self.held.lock().await.key.lease.guard()
     }
 
     /// Holds in a transaction only if nobody has taken the seat since.
     pub async fn condition(&self) -> pb::Compare {
-        let revision = self.held.lock().await.revision;
+        let revision = self.held.lock().await.key.revision();
         compare::unchanged(self.keys.last.clone(), revision)
     }
 
@@ -226,7 +225,7 @@ impl Seat {
 
     /// Gives the seat up, so that a successor need not wait for the lease to end.
     pub async fn leave(&self) -> Result<(), EtcdError> {
-        let lease = self.held.lock().await.lease.id();
+        let lease = self.held.lock().await.key.lease.id();
         self.keys.etcd.end_lease(lease).await
     }
 
@@ -234,18 +233,19 @@ impl Seat {
         if let Some(by) = &held.taken_by {
             return Err(self.taken(by.clone()));
         }
-        let ours = compare::created_at(self.keys.holder.clone(), held.revision);
-        let asked = self.keys.etcd.txn(vec![ours], Vec::new()).await;
-        if asked.map_err(|error| self.unknown(error))?.succeeded {
+        let is_held = held.key.transact(Vec::new()).await;
+        if is_held.map_err(|error| self.unknown(error))? {
             return Ok(());
         }
-        let (began, history) = (Instant::now(), held.lease.history());
+        let (began, history) = (Instant::now(), held.key.lease.history());
         let value = held.value.clone();
-        let again = self.keys.attempt(Some(held.revision), &value);
+        let again = self.keys.attempt(Some(held.key.revision()), &value);
         match again.await.map_err(|error| self.unknown(error))? {
             Attempt::Ours { lease, revision } => {
-                held.lease.replace(lease, began);
-                (held.revision, held.renewed) = (revision, began);
+                held.key.lease.replace(lease, began);
+                let lease = held.key.lease.clone();
+                held.key = LeasedKey::existing(lease, self.keys.holder.clone(), revision);
+                held.renewed = began;
                 tracing::info!(
                     store = self.keys.store_id,
                     lease = history,

@@ -9,6 +9,7 @@ use std::net::{IpAddr, Ipv6Addr, UdpSocket};
 use std::time::Duration;
 
 use pitr_format::Class;
+use pitr_format::redact::redact_address;
 use pitr_proto::metapb::Store;
 use tokio::net::lookup_host;
 use tonic::transport::{Channel, Endpoint};
@@ -38,23 +39,11 @@ impl AddressError {
     }
 }
 
-/// A storage URL that is given as an address by mistake has credentials in its query, or before its host.
-fn without_credentials(address: &str) -> String {
-    let (place, query) = address
-        .split_once('?')
-        .map_or((address, ""), |(place, _)| (place, "?…"));
-    let (scheme, rest) = place.split_at(place.find("://").map_or(0, |at| at + 3));
-    match rest.rsplit_once('@') {
-        Some((_, host)) => format!("{scheme}redacted@{host}{query}"),
-        None => format!("{place}{query}"),
-    }
-}
-
 /// Brings `host:port` and `http://host:port/` to the form `http://host:port`, or `https://host:port`
 /// where there are certificates. PD reports URLs, stores report bare addresses.
 pub fn normalize(security: &Security, address: &str) -> Result<String, AddressError> {
     let refuse = |reason: &str| AddressError {
-        address: without_credentials(address),
+        address: redact_address(address),
         reason: reason.to_owned(),
     };
     let trimmed = address.trim();

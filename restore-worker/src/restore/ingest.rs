@@ -41,14 +41,14 @@ pub(super) struct Ingest<'a> {
 
 /// State that the cutter and the ingesting side share.
 struct Shared {
-    records: SortedRecords,
+    records: Arc<SortedRecords>,
     regions: Mutex<RegionTable>,
 }
 
 impl Ingest<'_> {
     pub(super) async fn run(
         &self,
-        records: SortedRecords,
+        records: Arc<SortedRecords>,
         regions: RegionTable,
         report: &mut Report,
     ) -> Result<Ingested, RestoreError> {

@@ -47,6 +47,11 @@ pub trait Ledger: Send + Sync {
 
     /// All partitions, whoever restored them, in the order of their keys.
     async fn restored(&self) -> Result<Vec<RestoredPartition>, TargetError>;
+
+    /// Returns whether another process adds up the partitions. The outcome of this one is then empty.
+    fn is_partial(&self) -> bool {
+        false
+    }
 }
 
 /// The ledger of restores in one process. If one of several that share it fails, the others wait for its partitions until they

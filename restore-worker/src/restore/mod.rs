@@ -8,6 +8,7 @@
 mod base_blocks;
 mod base_files;
 mod changed_keys;
+mod context;
 mod fetching;
 mod fetching_engine;
 mod file_groups;
@@ -17,6 +18,7 @@ mod known_files;
 mod ledger;
 mod load;
 mod old_versions;
+mod on_demand;
 mod partition_read;
 mod partition_write;
 mod progress;
@@ -28,6 +30,7 @@ mod summarize;
 mod trimmed_base;
 mod unchanged_files;
 mod upload;
+mod version_chunks;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -51,10 +54,12 @@ use crate::rewrite::Rewrite;
 use crate::sst::SstFactory;
 use crate::target::{Target, TargetError};
 pub use base_files::{BaseCheck, TableSums, check_base, scan_base, sum_up};
+use context::Context;
 pub use fetching_engine::FetchingEngine;
 pub use known_files::{KeyFilter, KnownFiles};
 pub use ledger::{Ledger, MemoryLedger, RestoredPartition};
 pub(crate) use load::Inputs;
+pub use on_demand::PartitionSource;
 pub use progress::{ExpectedPart, Observer, Progress, Stage};
 pub use report::Report;
 use schedule::{Output, Schedule};
@@ -121,6 +126,14 @@ impl RestoreOptions {
             ingests: 4,
             attempts: 30,
         }
+    }
+
+    pub(super) fn check_memory(&self) -> Result<(), RestoreError> {
+        let limit = self.env.budget.limit();
+        if limit < MIN_MEMORY {
+            return Err(RestoreError::TooLittleMemory { limit });
+        }
+        Ok(())
     }
 
     /// Defaults with RocksDB's own SST files.
@@ -232,7 +245,7 @@ impl From<FetchError> for RestoreError {
     }
 }
 
-/// What [`restore`] reads. A reference to the result of [`plan`](crate::plan()) or [`plan_point`](crate::plan_point) converts into it.
+/// What [`restore`] reads. A reference to a [`State`](crate::State), or to the result of [`plan`](crate::plan()), converts into it.
 #[derive(Clone, Copy)]
 pub struct RestoreSource<'a> {
     /// The snapshot at which the window of the plan begins; `None` if the log has everything.
@@ -291,7 +304,7 @@ pub struct SharedRestore<'a> {
 }
 
 /// What a [`SharedRestore`] did.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct Outcome {
     /// Numbers and digests.
     pub report: Report,
@@ -328,6 +341,35 @@ impl SharedRestore<'_> {
         let mut index = assign(self.inputs(), partitions, options, dir).await?;
         index.blocks = blocks;
         Ok(index)
+    }
+
+    /// Returns how many bytes it reads, for [`Progress::begin`].
+    pub fn plain_bytes(&self) -> u64 {
+        let amounts = [
+            self.plan.write.plain_bytes,
+            self.plan.default.plain_bytes,
+            self.base.map_or(0, Base::bytes),
+        ];
+        amounts.into_iter().fold(0, u64::saturating_add)
+    }
+
+    /// Like [`SharedRestore::partitions`], and exactly as [`SharedRestore::run`] proposes them. This may read parts of the snapshot.
+    pub async fn proposed_partitions(&self, options: &RestoreOptions) -> Vec<Partition> {
+        let mut inputs = self.inputs();
+        let division = Division::of(inputs, options, self.region_bytes);
+        let trimmed = trimmed_base::trim(inputs, division.partition, options).await;
+        inputs.base = trimmed.as_ref().or(inputs.base);
+        cut(inputs, division.partition, &SnapshotBlocks::default())
+    }
+
+    /// Like [`SharedRestore::index`], for the partitions that a ledger has.
+    pub async fn index_of(
+        &self,
+        partitions: Vec<Partition>,
+        options: &RestoreOptions,
+        dir: &Path,
+    ) -> Result<PartitionIndex, RestoreError> {
+        assign(self.inputs(), partitions, options, dir).await
     }
 
     fn inputs(&self) -> Inputs<'_> {
@@ -381,18 +423,10 @@ impl SharedRestore<'_> {
         progress: Arc<Progress>,
         needs_sha256: bool,
     ) -> Result<Outcome, RestoreError> {
-        let limit = options.env.budget.limit();
-        if limit < MIN_MEMORY {
-            return Err(RestoreError::TooLittleMemory { limit });
-        }
+        options.check_memory()?;
         let dir = base_files::scratch_of(&options)?;
         let mut inputs = self.inputs();
-        let amounts = [
-            self.plan.write.plain_bytes,
-            self.plan.default.plain_bytes,
-            self.base.map_or(0, Base::bytes),
-        ];
-        progress.begin(amounts.into_iter().fold(0, u64::saturating_add));
+        progress.begin(self.plain_bytes());
         let division = Division::of(inputs, &options, self.region_bytes);
         let (made, trimmed);
         let partitions = match self.index {
@@ -418,23 +452,29 @@ impl SharedRestore<'_> {
             }
             _ => false,
         };
-        let schedule = Schedule {
+        let context = Context {
             inputs,
             known_files: is_fetched.then_some(self.known_files),
             partitions,
             region_bytes: self.region_bytes,
             versions: self.versions,
             needs_sha256,
-            ledger: self.ledger,
-            output,
             options: &options,
             progress: &progress,
             checking: tokio::sync::Mutex::default(),
             uploading: tokio::sync::Semaphore::new(upload::UPLOADS_AT_A_TIME),
             scratch: dir.path(),
         };
+        let schedule = Schedule {
+            context: &context,
+            ledger: self.ledger,
+            output,
+        };
         let shares = division.reserve(&options).await?;
         schedule.run(shares, division.share as usize).await?;
+        if self.ledger.is_partial() {
+            return Ok(Outcome::default());
+        }
         let outcome = schedule::add_up(inputs, self.ledger.restored().await?)?;
         progress.enter(Stage::Done);
         Ok(outcome)

@@ -14,6 +14,7 @@ use pitr_format::key::decode_prefix;
 use pitr_proto::backup::File;
 use tokio::sync::mpsc::UnboundedSender;
 
+use super::context::Context;
 use super::fetching::Fetching;
 use super::file_groups::FileGroup;
 use super::ingest::{Ingest, Ingested};
@@ -21,8 +22,8 @@ use super::known_files::Content;
 use super::ledger::RestoredPartition;
 use super::load::Loaded;
 use super::progress::ExpectedPart;
-use super::schedule::Schedule;
-use super::{RestoreError, lost};
+use super::version_chunks::send_versions;
+use super::{Report, RestoreError, lost};
 use crate::base::Base;
 use crate::cut::CutOptions;
 use crate::cut_points::cut_points;
@@ -30,22 +31,26 @@ use crate::join::{SortedRecords, Tally};
 use crate::regions::RegionTable;
 use crate::target::Target;
 
-/// A schedule whose output is a target.
+/// Delivers partitions to a target.
 #[derive(Clone, Copy)]
 pub(super) struct PartitionWriter<'a> {
-    pub schedule: &'a Schedule<'a>,
-    pub target: &'a dyn Target,
+    context: &'a Context<'a>,
+    target: &'a dyn Target,
 }
 
 impl<'a> Deref for PartitionWriter<'a> {
-    type Target = Schedule<'a>;
+    type Target = Context<'a>;
 
-    fn deref(&self) -> &Schedule<'a> {
-        self.schedule
+    fn deref(&self) -> &Context<'a> {
+        self.context
     }
 }
 
-impl PartitionWriter<'_> {
+impl<'a> PartitionWriter<'a> {
+    pub fn new(context: &'a Context<'a>, target: &'a dyn Target) -> Self {
+        PartitionWriter { context, target }
+    }
+
     /// Announces the first key of each partition to the target.
     pub async fn prepare(&self) -> Result<(), RestoreError> {
         let ranges = (0..self.partitions.len()).flat_map(|partition| self.target_ranges(partition));
@@ -86,6 +91,7 @@ impl PartitionWriter<'_> {
             directory,
             memory,
         } = loaded;
+        self.progress.check_guard()?;
         let ranges = self.target_ranges(partition);
         let files = if is_fetchable {
             self.inputs.files_of(self.partitions, partition)
@@ -103,7 +109,7 @@ impl PartitionWriter<'_> {
         let regions = RegionTable::load(self.target, env.clock.as_ref(), &ranges, attempts).await?;
         let ingest = async {
             let ingest = self.ingest(&groups, directory.path());
-            let ingested = ingest.run(records, regions, &mut report).await?;
+            let ingested = self.deliver(ingest, records, regions, &mut report).await?;
             // The receiver is gone only when the restore has failed.
             let _ = free_shares.send(memory);
             Ok(ingested)
@@ -149,6 +155,34 @@ impl PartitionWriter<'_> {
             superseded,
             parts,
         })
+    }
+
+    /// Passes the records to the target as files, as versions, or as both.
+    async fn deliver(
+        &self,
+        ingest: Ingest<'_>,
+        records: SortedRecords,
+        regions: RegionTable,
+        report: &mut Report,
+    ) -> Result<Ingested, RestoreError> {
+        let records = Arc::new(records);
+        let Some(input) = self.target.version_input() else {
+            return ingest.run(records, regions, report).await;
+        };
+        let mut ingested = None;
+        if input.after_files {
+            ingested = Some(ingest.run(records.clone(), regions.clone(), report).await?);
+        }
+        let visited = send_versions(self.context, self.target, input, records, regions).await?;
+        Ok(ingested.unwrap_or_else(|| {
+            visited.add_to(report);
+            self.progress.ingested(report.written_bytes, report.written);
+            Ingested {
+                parts: Vec::new(),
+                superseded: visited.superseded,
+                marked: Vec::new(),
+            }
+        }))
     }
 
     /// Divides the regions of the target so that none fetches the files of another one.

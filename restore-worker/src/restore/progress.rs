@@ -5,10 +5,11 @@ use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
-use pitr_format::Cf;
 use pitr_format::digest::ScanDigest;
+use pitr_format::{Cf, Class};
 
 use super::{Partition, Report};
+use crate::target::TargetError;
 
 /// What the restore is doing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,7 +33,8 @@ pub struct Progress {
     ingested_bytes: AtomicU64,
     ingested_records: AtomicU64,
     target_touched: AtomicBool,
-    observer: Observed,
+    observer: Callback<Observer>,
+    guard: Callback<Guard>,
     /// The size and the state of each partition.
     partitions: Mutex<Vec<(u64, PartitionState)>>,
 }
@@ -47,11 +49,19 @@ enum PartitionState {
 /// Sees each record that is kept, before anything is written: column family, versioned key, value.
 pub type Observer = Arc<dyn Fn(Cf, &[u8], &[u8]) + Send + Sync>;
 
-/// An [`Observer`], if there is one.
-#[derive(Default)]
-struct Observed(OnceLock<Observer>);
+/// Returns false once the records that were observed must not be delivered.
+pub type Guard = Arc<dyn Fn() -> bool + Send + Sync>;
 
-impl fmt::Debug for Observed {
+/// A function that is set at most once.
+struct Callback<F>(OnceLock<F>);
+
+impl<F> Default for Callback<F> {
+    fn default() -> Self {
+        Callback(OnceLock::new())
+    }
+}
+
+impl<F> fmt::Debug for Callback<F> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}", self.0.get().is_some())
     }
@@ -67,7 +77,8 @@ pub struct ExpectedPart {
 }
 
 impl Progress {
-    pub(super) fn begin(&self, plain_bytes_total: u64) {
+    /// Records that the restore begins, and how many bytes it reads.
+    pub fn begin(&self, plain_bytes_total: u64) {
         self.plain_bytes_total.store(plain_bytes_total, Relaxed);
         self.enter(Stage::Reading);
     }
@@ -86,7 +97,7 @@ impl Progress {
     }
 
     /// Records how the restore is divided, for [`Progress::work`]. States are retained if that has not changed.
-    pub(super) fn divide(&self, all: &[Partition]) {
+    pub fn divide(&self, all: &[Partition]) {
         let mut partitions = self.partitions.lock();
         let sizes = all.iter().map(|partition| partition.bytes);
         if !partitions.iter().map(|(bytes, _)| *bytes).eq(sizes.clone()) {
@@ -155,6 +166,19 @@ impl Progress {
     /// Shows `observer` every record that is kept. Once, before the restore begins; it has to be quick.
     pub fn observe(&self, observer: Observer) {
         let _ = self.observer.0.set(observer);
+    }
+
+    /// Makes the restore ask `guard` before it delivers each partition.
+    pub fn guard(&self, guard: Guard) {
+        let _ = self.guard.0.set(guard);
+    }
+
+    pub(super) fn check_guard(&self) -> Result<(), TargetError> {
+        if self.guard.0.get().is_none_or(|allows| allows()) {
+            return Ok(());
+        }
+        let what = "the records that were read must not be delivered";
+        Err(TargetError::new(Class::Permanent, what))
     }
 
     pub(super) fn observer(&self) -> Option<Observer> {

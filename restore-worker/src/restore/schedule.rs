@@ -11,7 +11,7 @@ use pitr_budget::Reservation;
 use pitr_format::EncodedRange;
 use tokio::sync::mpsc;
 
-use super::known_files::KnownFiles;
+use super::context::Context;
 use super::ledger::{Ledger, RestoredPartition};
 use super::load::{Loaded, Loader};
 use super::partition_write::PartitionWriter;
@@ -32,27 +32,11 @@ pub(super) enum Output<'a> {
     Visitor(&'a PartitionVisitor),
 }
 
-/// A restore whose partitions are known.
+/// Delivers the partitions that a ledger hands out.
 pub(super) struct Schedule<'a> {
-    pub inputs: Inputs<'a>,
-    /// If the target takes the files of the snapshot by itself: those whose content is known.
-    pub known_files: Option<&'a KnownFiles>,
-    pub partitions: &'a PartitionIndex,
-    /// How large the regions of the target should be.
-    pub region_bytes: u64,
-    pub versions: Versions,
-    /// Whether the scan digest of the report needs its SHA-256.
-    pub needs_sha256: bool,
+    pub context: &'a Context<'a>,
     pub ledger: &'a dyn Ledger,
     pub output: Output<'a>,
-    pub options: &'a RestoreOptions,
-    pub progress: &'a Arc<Progress>,
-    /// Lets one file at a time be downloaded because the target has refused it.
-    pub checking: tokio::sync::Mutex<()>,
-    /// Limits the files that are downloaded because the target cannot fetch them.
-    pub uploading: tokio::sync::Semaphore,
-    /// For temporary files.
-    pub scratch: &'a Path,
 }
 
 impl Schedule<'_> {
@@ -66,13 +50,14 @@ impl Schedule<'_> {
         mut shares: Vec<Reservation>,
         sort_bytes: usize,
     ) -> Result<(), RestoreError> {
+        let context = self.context;
         let loader = Loader::new(
-            self.inputs,
-            self.partitions,
-            self.options,
-            self.progress,
-            self.known_files,
-            self.region_bytes,
+            context.inputs,
+            context.partitions,
+            context.options,
+            context.progress,
+            context.known_files,
+            context.region_bytes,
         );
         let fetches = match self.output {
             Output::Target(target) => target.parallelism(),
@@ -114,11 +99,11 @@ impl Schedule<'_> {
                 taken = &mut taking, if !taking.is_terminated() => {
                     let taken = taken?;
                     is_any_left = !taken.is_empty();
-                    self.progress.assign(&taken);
+                    context.progress.assign(&taken);
                     // Unused shares are offered again: a worker may have to take over from another.
                     let used = offered.drain(..taken.len().min(offered.len()));
                     for (partition, memory) in taken.into_iter().zip(used) {
-                        loading.push_back(loader.load(partition, memory, sort_bytes, self.scratch));
+                        loading.push_back(loader.load(partition, memory, sort_bytes, context.scratch));
                     }
                 }
                 Some(read) = loading.next(), if !loading.is_empty() => loaded.push(read?),
@@ -133,14 +118,15 @@ impl Schedule<'_> {
     async fn note(&self, restored: RestoredPartition) -> Result<(), RestoreError> {
         let partition = restored.partition;
         self.ledger.written(restored).await?;
-        self.progress.complete(partition);
+        self.context.progress.complete(partition);
         Ok(())
     }
 
     async fn prepare_output(&self, first: &[Loaded]) -> Result<(), RestoreError> {
-        self.progress.enter(Stage::Ingesting);
+        self.context.progress.check_guard()?;
+        self.context.progress.enter(Stage::Ingesting);
         if let Output::Target(target) = self.output {
-            let writer = self.writer(target);
+            let writer = PartitionWriter::new(self.context, target);
             writer.prepare().await?;
             try_join_all(first.iter().map(|loaded| writer.prefetch(loaded))).await?;
         }
@@ -153,26 +139,13 @@ impl Schedule<'_> {
         free_shares: &mpsc::UnboundedSender<Reservation>,
     ) -> Result<RestoredPartition, RestoreError> {
         match self.output {
-            Output::Target(target) => self.writer(target).write(loaded, free_shares).await,
-            Output::Visitor(visitor) => self.read(loaded, visitor, free_shares).await,
+            Output::Target(target) => {
+                PartitionWriter::new(self.context, target)
+                    .write(loaded, free_shares)
+                    .await
+            }
+            Output::Visitor(visitor) => self.context.read(loaded, visitor, free_shares).await,
         }
-    }
-
-    fn writer<'w>(&'w self, target: &'w dyn Target) -> PartitionWriter<'w> {
-        PartitionWriter {
-            schedule: self,
-            target,
-        }
-    }
-
-    /// The keys of the target to which the records of a partition go.
-    pub fn target_ranges(&self, partition: usize) -> Vec<EncodedRange> {
-        let rewrite = &self.options.rewrite;
-        let keys = rewrite.target_range(&self.partitions.range(partition));
-        let all = target_ranges(self.inputs.plan, rewrite);
-        all.iter()
-            .filter_map(|range| range.intersect(&keys))
-            .collect()
     }
 }
 

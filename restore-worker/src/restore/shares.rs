@@ -57,6 +57,20 @@ impl Division {
 
     /// Reserves the memory of all partitions at a time. If others use the budget there may be fewer, and they have less.
     pub async fn reserve(self, options: &RestoreOptions) -> Result<Vec<Reservation>, RestoreError> {
+        let (first, for_requests) = self.reserve_first(options).await?;
+        let mut shares = vec![first];
+        if for_requests.is_some() {
+            let share = self.share.max(MIN_SHARE);
+            shares.extend((1..self.shares).map_while(|_| options.env.budget.try_reserve(share)));
+        }
+        Ok(shares)
+    }
+
+    /// Reserves the memory of one partition. The second reservation keeps room for requests; without it, the first is minimal.
+    pub async fn reserve_first(
+        self,
+        options: &RestoreOptions,
+    ) -> Result<(Reservation, Option<Reservation>), RestoreError> {
         let budget = &options.env.budget;
         let share = self.share.max(MIN_SHARE);
         let clock = options.env.clock.as_ref();
@@ -66,17 +80,16 @@ impl Division {
             limit: budget.limit(),
         })?;
         // Two restores could otherwise take half of the budget each, and wait forever for the memory of their requests.
-        let Some(_for_requests) =
+        let Some(for_requests) =
             budget.try_reserve(u64::from(options.inflight_bytes).min(budget.limit() / 4))
         else {
-            return Ok(vec![first]);
+            return Ok((first, None));
         };
         let mut more = share - MIN_SHARE;
         while more > 0 && !first.try_grow(more) {
             more /= 2;
         }
-        let others = (1..self.shares).map_while(|_| budget.try_reserve(share));
-        Ok(std::iter::once(first).chain(others).collect())
+        Ok((first, Some(for_requests)))
     }
 }
 

@@ -18,7 +18,6 @@ use crate::engine::Pair;
 
 #[cfg(feature = "rocks")]
 mod collected;
-mod newest;
 mod portable;
 #[cfg(feature = "rocks")]
 pub mod rocks;
@@ -28,8 +27,6 @@ pub mod rocks_reader;
 mod table_tail;
 #[cfg(all(test, feature = "rocks"))]
 mod table_tests;
-
-pub use newest::{visit_newest, visit_newest_versions};
 
 /// Why an SST file could not be written.
 #[derive(Debug, thiserror::Error)]

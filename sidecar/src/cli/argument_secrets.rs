@@ -4,16 +4,7 @@
 
 use std::ffi::OsString;
 
-/// Parts of the names of URL parameters that hold credentials.
-const SECRET_NAMES: [&str; 7] = [
-    "secret",
-    "token",
-    "password",
-    "sig",
-    "access-key",
-    "account-key",
-    "encryption-key",
-];
+use pitr_format::redact::secrets_in;
 
 /// The texts to replace, each with its replacement.
 #[derive(Default)]
@@ -23,32 +14,7 @@ impl ArgumentSecrets {
     pub fn of(arguments: &[OsString]) -> Self {
         let mut found = Vec::new();
         for argument in arguments {
-            let argument = argument.to_string_lossy();
-            // A mistyped URL may lack its scheme.
-            let url = argument
-                .split_once("://")
-                .map_or(&*argument, |(_, url)| url);
-            let (place, query) = url.split_once('?').unwrap_or((url, ""));
-            if let Some((user, _)) = place
-                .rsplit_once('@')
-                .filter(|(user, _)| argument.contains("://") && user.contains(':'))
-            {
-                found.push((format!("{user}@"), "redacted@".to_owned()));
-            }
-            for parameter in query.split('&') {
-                let Some((name, value)) = parameter.split_once('=') else {
-                    continue;
-                };
-                if !value.is_empty() && is_secret(name) {
-                    found.push((parameter.to_owned(), format!("{name}=redacted")));
-                } else if value
-                    .rsplit_once('=')
-                    .is_some_and(|(names, _)| is_secret(names))
-                {
-                    // A mistyped separator has left the next parameter in the value, which errors quote alone.
-                    found.push((value.to_owned(), "redacted".to_owned()));
-                }
-            }
+            found.extend(secrets_in(&argument.to_string_lossy()));
         }
         // One may be a part of another.
         found.sort_by_key(|(secret, _)| std::cmp::Reverse(secret.len()));
@@ -60,11 +26,6 @@ impl ArgumentSecrets {
             |text: String, (secret, shown): &(String, String)| text.replace(secret, shown);
         self.0.iter().fold(text.to_owned(), replace)
     }
-}
-
-fn is_secret(name: &str) -> bool {
-    let name = name.to_ascii_lowercase().replace('_', "-");
-    SECRET_NAMES.iter().any(|part| name.contains(part))
 }
 
 #[cfg(test)]
@@ -89,6 +50,7 @@ mod tests {
                 "s3://b?region=r;secret-access-key=s",
                 "s3://b?region=redacted",
             ),
+            ("s3://b?unforeseen=s", "s3://b?unforeseen=redacted"),
             ("token=1", "token=1"),
             ("vol:/a@b", "vol:/a@b"),
         ] {

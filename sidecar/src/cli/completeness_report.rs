@@ -1,9 +1,10 @@
 //! What `gaps` and `verify data` print about the completeness of an archive.
 
+use pitr_archive::coverage::Completeness;
 use pitr_archive::verdict::Grade;
 use pitr_foundation::{ranges, time};
 use pitr_timeline::assessment::Assessment;
-use pitr_timeline::completeness::{Completeness, Interval, Verdict, describe_damage};
+use pitr_timeline::completeness::{Interval, LogProof, describe_damage};
 use pitr_timeline::derivation::Derivation;
 use pitr_timeline::doubts;
 use pitr_timeline::recovery_window::{DamagedSnapshot, Stretch as Restorable};
@@ -17,7 +18,7 @@ pub(super) struct CompletenessReport {
     archive: String,
     /// Whether every change is there that a restore to `until` needs. It begins with the newest snapshot, so older gaps do not
     /// count.
-    completeness: Verdict,
+    completeness: Completeness,
     /// The result of a restore to `until`, or to a newer snapshot at the end of the log. Unlike `completeness`, it includes changes that no log contains.
     verdict: Grade,
     /// Whether `verdict` is `exact`.
@@ -168,7 +169,7 @@ pub(super) fn text(assessment: &Assessment) -> String {
         lines.push(format!("missing:  {interval}"));
     }
     for interval in &log.unproven {
-        if interval.is_uncaptured || log.verdict() == Verdict::Unknown {
+        if interval.is_uncaptured || log.verdict() == Completeness::Unknown {
             lines.push(format!("unproven: {interval}"));
         }
     }
@@ -189,18 +190,18 @@ pub(super) fn text(assessment: &Assessment) -> String {
     lines.join("\n")
 }
 
-fn headline(log: &Completeness, has_warnings: bool) -> String {
+fn headline(log: &LogProof, has_warnings: bool) -> String {
     let has_uncaptured = log.uncaptured().is_some();
     match log.verdict() {
-        Verdict::Proven if has_warnings && !has_uncaptured => {
+        Completeness::Proven if has_warnings && !has_uncaptured => {
             "the log is proven, but see the warnings".to_owned()
         }
-        Verdict::Proven if has_uncaptured || !log.holes().is_empty() => {
+        Completeness::Proven if has_uncaptured || !log.holes().is_empty() => {
             let snapshot = time::show(log.needed_after()).local;
             format!("yes, proven since the snapshot of {snapshot}")
         }
-        Verdict::Proven => "yes, proven".to_owned(),
-        Verdict::Unknown => format!("unknown {}", log.why_unknown().unwrap_or_default()),
-        Verdict::Gaps => "no".to_owned(),
+        Completeness::Proven => "yes, proven".to_owned(),
+        Completeness::Unknown => format!("unknown {}", log.why_unknown().unwrap_or_default()),
+        Completeness::Gaps => "no".to_owned(),
     }
 }

@@ -4,8 +4,8 @@ use std::io::{self, Write};
 
 use pitr_failure::{Code, Exit, Failure};
 use pitr_foundation::time;
-use pitr_operations::past::{Access, PastData};
-use pitr_restore_worker::restore::Versions;
+use pitr_operations::past::Access;
+use pitr_operations::past::key_reader::KeyReader;
 use pitr_timeline::{KeySelection, Purpose};
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -62,14 +62,10 @@ pub async fn run(args: Args) -> Outcome {
         .await?;
     source.keys = KeySelection::key(&key);
     let bar = progress::spinner("reading the archive");
-    let data = PastData::open(
-        source,
-        Versions::Newest,
-        args.past.options().with_access(Access::Lookups),
-    )
-    .await?;
+    let options = args.past.options().with_access(Access::Lookups);
+    let data = KeyReader::open(source, options).await?;
     let at = data.plan().restored;
-    let found = data.while_read(data.get(&key, at)).await?;
+    let found = data.get(&key).await?;
     bar.finish_and_clear();
     output::warn_of(&data.plan().warnings());
     let trust = data.plan().trust(Purpose::Keys);

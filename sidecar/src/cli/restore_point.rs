@@ -27,7 +27,7 @@ use pitr_restore::{
 };
 use pitr_restore_worker::restore::Versions;
 use pitr_restore_worker::{Env, Progress};
-use pitr_timeline::plan::RestorePlan;
+use pitr_timeline::CheckedState;
 use pitr_timeline::tidb::DdlReport;
 use pitr_timeline::{Begin, KeySelection, LogSource, Policy, VolumeRename, When};
 use schemars::JsonSchema;
@@ -514,7 +514,7 @@ async fn show_plan(args: &Args) -> Outcome {
     })
 }
 
-fn plan_text(plan: &RestorePlan, verbose: bool) -> String {
+fn plan_text(plan: &CheckedState, verbose: bool) -> String {
     let slices = &plan.slices;
     let (from, to) = (time::line(slices.start), time::line(slices.restored));
     let log = if verbose {

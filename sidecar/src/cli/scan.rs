@@ -2,9 +2,9 @@
 
 use std::fmt;
 
-use pitr_failure::{Exit, Failure};
-use pitr_operations::past::PastData;
-use pitr_restore_worker::restore::Versions;
+use futures::TryStreamExt;
+use pitr_failure::Exit;
+use pitr_operations::past::key_reader::KeyReader;
 use pitr_timeline::{KeySelection, Purpose};
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -67,39 +67,33 @@ pub async fn run(args: Args) -> Outcome {
         .source(args.past.point(args.at.as_deref()).await?)
         .await?;
     source.keys = KeySelection::of(wanted.clone());
-    let data = PastData::open(source, Versions::Newest, args.past.options()).await?;
+    let data = KeyReader::open(source, args.past.options()).await?;
     output::warn_of(&data.plan().warnings());
     let ranges = match wanted {
         none if none.is_empty() => vec![pitr_foundation::ranges::everything()],
         ranges => ranges,
     };
     let limit = args.limit.unwrap_or(u64::MAX);
-    let (mut left, mut out) = (limit, Lines::new(args.output.json));
-    let reading = async {
-        let mut scan = data.scan(&ranges, data.plan().restored);
-        while left > 0
-            && !output::is_refused()
-            && let Some(entries) = scan.next().await?
-        {
-            let verified = data.plan().trust(Purpose::Keys).is_exact();
-            let most = usize::try_from(left).unwrap_or(usize::MAX);
-            for entry in entries.into_iter().take(most) {
-                let [found] = entry.found;
-                if let Some(found) = found {
-                    left -= 1;
-                    out.print(&Entry {
-                        key: hex::encode(&entry.key),
-                        readable_key: archive::key::printed(&entry.key),
-                        version: found.into(),
-                        verified,
-                    })?;
-                }
-            }
-            out.flush();
+    let mut left = limit;
+    let mut out = Lines::new(args.output.json);
+    let mut pages = data.pages(&ranges);
+    while left > 0
+        && !output::is_refused()
+        && let Some(page) = pages.try_next().await?
+    {
+        let verified = data.plan().trust(Purpose::Keys).is_exact();
+        let most = usize::try_from(left).unwrap_or(usize::MAX);
+        for (key, found) in page.into_iter().take(most) {
+            left -= 1;
+            out.print(&Entry {
+                key: hex::encode(&key),
+                readable_key: archive::key::printed(&key),
+                version: found.into(),
+                verified,
+            })?;
         }
-        Ok::<_, Failure>(())
-    };
-    data.while_read(reading).await?;
+        out.flush();
+    }
     if limit > 0 && left == limit {
         for prefix in &args.ranges.prefixes {
             if let Some(hint) = archive::key::spelling_hint(prefix) {

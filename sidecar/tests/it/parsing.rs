@@ -192,7 +192,7 @@ proptest! {
     #[test]
     fn a_password_of_pd_is_never_shown(secret in "[!-~]{5,20}") {
         prop_assume!(!secret.contains(['"', '\\']));
-        let without = "pd-endpoints = [\"https://***@pd:2379/\"]\nstore-id = 1\n";
+        let without = "pd-endpoints = [\"https://redacted@pd:2379/\"]\nstore-id = 1\n";
         let without = format!("{:?}", effective::of_file(without).unwrap());
         prop_assume!(!without.contains(&secret));
         for url in [

@@ -197,8 +197,6 @@ async fn partitions_that_a_released_version_abandons_or_reopens_are_taken() {
     assert_eq!(take(&backlog, 4).await, (vec![2], 1));
     assert_eq!(take(&backlog, 4).await, (vec![3], 0));
 
-    backlog.release(1).await.unwrap();
-    assert_eq!(take(&backlog, 4).await, (vec![1], 0));
     assert_eq!(take(&backlog, 4).await, (vec![], 0));
 }
 

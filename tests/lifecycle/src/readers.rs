@@ -3,16 +3,18 @@
 use std::error::Error;
 use std::sync::Arc;
 
+use futures::TryStreamExt;
 use futures::future::LocalBoxFuture;
 use pitr_archive::Archive;
 use pitr_archive::verdict::Grade;
 use pitr_failure::{Code, Failure};
 use pitr_format::{EncodedRange, Ts};
 use pitr_foundation::ranges;
+use pitr_operations::past::key_reader::KeyReader;
 use pitr_operations::past::{self, Access, PastData};
 use pitr_operations::verification;
 use pitr_restore_worker::restore::Versions;
-use pitr_restore_worker::{RestoreOptions, plan_point, restore};
+use pitr_restore_worker::{RestoreOptions, restore};
 use pitr_timeline::recovery_window::ArchiveFacts;
 use pitr_timeline::{
     Begin, CheckedState, KeySelection, LogSource, Purpose, When, Writing, assessment,
@@ -227,10 +229,16 @@ impl World {
         let restoring = async {
             let (env, target) = (self.process.env(), MapTarget::default());
             let archive = Archive::open(self.shared(), env.clone()).await?;
-            let point = plan_point(&archive, question.time, &self.tables, &self.temp_dir()).await?;
+            let point = pitr_restore_worker::State::with_tables(
+                &archive,
+                question.time,
+                self.tables.clone(),
+                self.temp_dir(),
+            )
+            .await?;
             let options = RestoreOptions::new(self.temp_dir(), Arc::new(target.clone()), env);
             restore(&point, self.shared(), &target, options, Arc::default()).await?;
-            let warnings = point.verdict.gaps().map(|gap| {
+            let warnings = point.verdict().gaps().map(|gap| {
                 gap.cause
                     .change()
                     .map_or(UNPROVEN_WARNING, |_| UNLOGGED_WARNING)
@@ -238,11 +246,11 @@ impl World {
             });
             let data = Data::Pairs(target.visible());
             Ok::<_, Box<dyn Error>>(Answer {
-                at: point.plan.restored,
+                at: point.time(),
                 data,
                 warnings: warnings.collect(),
                 is_inexact: false,
-                is_success: point.verdict.grade == Grade::Exact,
+                is_success: point.verdict().grade == Grade::Exact,
             })
         };
         let answer = restoring
@@ -298,19 +306,29 @@ impl World {
         if keys == Selection::Part {
             source.keys = part_selection();
         }
-        let data = PastData::open(source, Versions::Newest, options).await?;
-        let (at, mut state) = (data.plan().restored, State::new());
-        let reading = async {
-            let mut scan = data.scan(&[ranges::everything()], at);
-            while let Some(entries) = scan.next().await? {
-                let pairs = entries
-                    .into_iter()
-                    .filter_map(|entry| Some((entry.key, entry.found[0].clone()?.value?)));
-                state.extend(pairs);
-            }
-            Ok::<_, Failure>(())
-        };
-        data.while_read(reading).await?;
+        let mut state = State::new();
+        if keys == Selection::Part {
+            // This reader has the cache that views and the commands for JuiceFS use.
+            let data = PastData::open(source, Versions::Newest, options).await?;
+            let reading = async {
+                let mut scan = data.scan(&[ranges::everything()], data.plan().restored);
+                while let Some(entries) = scan.next().await? {
+                    let pairs = entries
+                        .into_iter()
+                        .filter_map(|entry| Some((entry.key, entry.found[0].clone()?.value?)));
+                    state.extend(pairs);
+                }
+                Ok::<_, Failure>(())
+            };
+            data.while_read(reading).await?;
+            return Ok(answer_of(data.plan(), state));
+        }
+        let data = KeyReader::open(source, options).await?;
+        let mut pages = data.pages(&[ranges::everything()]);
+        while let Some(page) = pages.try_next().await? {
+            let pairs = page.into_iter();
+            state.extend(pairs.filter_map(|(key, found)| Some((key.into(), found.value?))));
+        }
         Ok(answer_of(data.plan(), state))
     }
 }

@@ -126,7 +126,7 @@ pub enum Reader {
     Scan,
     /// The same of some keys only.
     ScanPart,
-    /// `plan_point` and `restore` of the library.
+    /// `State` and `restore` of the library.
     Library,
 }
 

@@ -1,5 +1,6 @@
 //! The flags with which a command opens an archive. None of them contains a secret.
 
+use pitr_format::redact::is_public_option;
 use pitr_foundation::StorageUrl;
 use pitr_foundation::storage::quoted;
 use pitr_proto::backup::storage_backend::Backend;
@@ -8,7 +9,6 @@ use pitr_proto::backup::{StorageBackend, StreamBackupTaskInfo};
 use pitr_proto::encryptionpb::{MasterKey, master_key};
 use pitr_storage::Location;
 use pitr_storage::cloud::has_credentials;
-use pitr_storage::redact::is_public_option;
 use url::form_urlencoded::{byte_serialize, parse};
 
 const KEY_FLAGS: [&str; 4] = [

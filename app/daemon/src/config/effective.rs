@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use pitr_format::redact::redact_address;
 use schemars::JsonSchema;
 use serde::Serialize;
 use toml::de::{DeTable, DeValue};
@@ -108,14 +109,14 @@ fn note_lines(table: &DeTable, prefix: &str, text: &str, found: &mut BTreeMap<St
     }
 }
 
-/// Hides what stands before the host in every URL of a text: names and passwords. A password may
-/// hold anything but a quote, so everything up to the last `@` of a string is taken for one.
+/// Hides the user part of every URL in a value, which may be a list of quoted strings.
 fn redact(text: &str) -> String {
-    let hide = |string: &str| match (string.find("://"), string.rfind('@')) {
-        (Some(scheme), Some(at)) if scheme < at => {
-            format!("{}***{}", &string[..scheme + 3], &string[at..])
+    let hide = |string: &str| {
+        if string.contains("://") && string.contains('@') {
+            redact_address(string)
+        } else {
+            string.to_owned()
         }
-        _ => string.to_owned(),
     };
     text.split('"').map(hide).collect::<Vec<_>>().join("\"")
 }
@@ -149,12 +150,12 @@ mod tests {
     fn a_password_in_a_url_is_never_shown() {
         let shown = format!("{:?}", of_file(FILE).unwrap());
         assert!(
-            shown.contains("http://***@pd:2379") && !shown.contains("hunter2"),
+            shown.contains("http://redacted@pd:2379") && !shown.contains("hunter2"),
             "{shown}"
         );
         assert_eq!(
             redact("[\"http://a@b:1/x@y\", \"c://d:e@f\"]"),
-            "[\"http://***@y\", \"c://***@f\"]"
+            "[\"http://redacted@y\", \"c://redacted@f\"]"
         );
         assert_eq!(redact("plain:2379"), "plain:2379");
     }

@@ -10,6 +10,7 @@ use base64::engine::general_purpose::STANDARD;
 use jiff::ZonedDateTime;
 use pitr_authority::process::host_name;
 use pitr_coordinator::leadership::PauseCause;
+use pitr_coordinator::load_repair;
 use pitr_coordinator::policy::LAG_MESSAGE;
 use pitr_coordinator::renewal;
 use pitr_proto::backup::StreamBackupError;
@@ -157,6 +158,13 @@ impl Pause {
         } else {
             PauseCause::Operator
         }
+    }
+
+    /// Returns whether `serve` has made the pause to let the stores load the task again, and ends it within seconds.
+    pub fn is_brief(&self) -> bool {
+        let message = self.message.as_deref().unwrap_or_default();
+        let is_reload = self.is_error() && message.ends_with(load_repair::RELOAD_MESSAGE_END);
+        is_reload || self.cause() == PauseCause::Renewal
     }
 
     /// In one line: who, when and why.

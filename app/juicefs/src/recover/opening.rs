@@ -59,9 +59,8 @@ pub(super) async fn open(
     let mut burst_end = None;
     let mut gap_end = None;
     let at = if request.at.is_some() {
-        let timeline = &source.timeline;
-        let choice = timeline.choice_for(&when, &source.keys, &source.policy);
-        choice.await?.restored
+        let asked = LogSource::new(&source.timeline, &when, &source.keys, &source.policy);
+        asked.choose().await?.restored
     } else if let Some(begun) = begun {
         gap_end = begun.gap_end.map(Ts::new);
         Ts::new(begun.at)

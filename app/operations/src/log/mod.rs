@@ -2,6 +2,7 @@
 
 pub mod already_running;
 pub mod compact;
+pub mod condition;
 mod continued_archive;
 pub mod flush;
 pub mod flush_pace;

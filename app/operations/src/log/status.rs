@@ -2,6 +2,7 @@
 //! `br log status --json` (pingcap/tidb `br/pkg/stream/stream_status.go`) and some of ours.
 
 use std::fmt;
+use std::ops::{Deref, DerefMut};
 use std::time::Duration;
 
 use futures::TryFutureExt;
@@ -33,6 +34,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use tokio::time::{sleep, timeout};
 
+use crate::log::condition::TaskCondition;
 use crate::log::job_reports::JobReports;
 use crate::log::long_term::LongTermStatus;
 use crate::log::reason::Reason;
@@ -80,24 +82,15 @@ pub struct TaskReport {
     /// not answer here.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub raw_keys: Option<RawKeys>,
-    /// What can be restored from its archive; empty if the task's storage does not answer here.
+    /// The state of its archive and its jobs.
     #[serde(flatten)]
-    pub archive: ArchiveState,
-    /// Why the archive cannot be read; absent if it can.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub archive_problem: Option<String>,
+    pub condition: TaskCondition,
     /// A running process that cannot read the archive.
     #[serde(skip)]
     pub older_serve: Option<String>,
     /// Why the archive still has an older format.
     #[serde(skip)]
     pub pending_migration: Option<String>,
-    /// What pins retain outside the retention period; absent if nothing.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub pinned: Option<PinnedData>,
-    /// Its long-term states.
-    #[serde(flatten)]
-    pub long_term: LongTermStatus,
     /// All moments that can be restored from the archive alone, in stretches: what `recoverable` promises without the gaps.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub restorable: Vec<Stretch>,
@@ -128,18 +121,23 @@ pub struct TaskReport {
     pub extra_pause_information: Option<Pause>,
     /// Whether GC removed history after the checkpoint while the task was paused: it cannot be resumed.
     pub lost_history: bool,
-    /// Why the coordinator cannot take a snapshot that is due; absent if it can.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub snapshot_problem: Option<String>,
-    /// How the task differs from the configuration of a `serve` process.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub settings_problem: Option<String>,
     /// How the task can crash a store or expose data; absent if nothing is known.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub hazards: Vec<Hazard>,
-    /// Its coordinator and its background jobs.
-    #[serde(flatten)]
-    pub job_reports: JobReports,
+}
+
+impl Deref for TaskReport {
+    type Target = TaskCondition;
+
+    fn deref(&self) -> &TaskCondition {
+        &self.condition
+    }
+}
+
+impl DerefMut for TaskReport {
+    fn deref_mut(&mut self) -> &mut TaskCondition {
+        &mut self.condition
+    }
 }
 
 impl TaskReport {
@@ -324,18 +322,22 @@ pub async fn tasks(
                 on.state = own_logs.state(&task.name, start_ts, on);
             }
         }
+        let condition = TaskCondition {
+            snapshot_problem,
+            settings_problem,
+            job_reports,
+            ..TaskCondition::default()
+        };
         let report = describe(
             cluster,
             task,
-            (stores, snapshot_problem, job_reports),
+            stores,
+            condition,
             (now, safe_point),
             is_only,
             clouds,
         );
-        described.push(report.map_ok(|report| TaskReport {
-            settings_problem,
-            ..report
-        }));
+        described.push(report);
     }
     // Each waits for its storage and for stores, which may be down: all at once they do not add up.
     let found: Vec<_> = iter(described).buffered(AT_A_TIME).try_collect().await?;
@@ -415,6 +417,20 @@ impl ArchiveReading {
         }
     }
 
+    /// Records the result of a reading. After a failure, the facts of the previous one remain.
+    pub fn record(
+        read: Result<Self, String>,
+        long_term: LongTermStatus,
+        condition: &mut TaskCondition,
+    ) {
+        condition.archive_problem = read.as_ref().err().cloned();
+        if let Ok(read) = read {
+            condition.archive = read.facts.state;
+            condition.pinned = read.pinned;
+            condition.long_term = long_term;
+        }
+    }
+
     /// Reads the long-term states. This is a separate step, because every sidecar reads the rest periodically.
     pub async fn long_term(&self, limit: Duration) -> LongTermStatus {
         LongTermStatus::read(&self.archive, limit).await
@@ -466,7 +482,8 @@ impl StateInPd {
 async fn describe(
     cluster: &Cluster,
     task: Task,
-    (stores, snapshot_problem, job_reports): (Vec<TaskOnStore>, Option<String>, JobReports),
+    stores: Vec<TaskOnStore>,
+    mut condition: TaskCondition,
     (now, safe_point): (Ts, Ts),
     is_only: bool,
     clouds: &CloudAccess,
@@ -499,10 +516,8 @@ async fn describe(
         Ok(read) => Box::pin(pitr_timeline::upgrade::pending(cluster, &read.archive)).await?,
         Err(_) => None,
     };
-    let (info, facts, pinned, archive_problem) = match looked {
-        Ok(read) => (Some(read.info), read.facts, read.pinned, None),
-        Err(problem) => (None, ArchiveFacts::default(), None, Some(problem)),
-    };
+    let info = looked.as_ref().ok().map(|read| read.info.clone());
+    ArchiveReading::record(looked, long_term, &mut condition);
     let needs_full_copy = info
         .as_ref()
         .and_then(|info| Some(!info.start_probe.as_ref()?.empty));
@@ -526,13 +541,10 @@ async fn describe(
         has_keys,
         note_of_no_keys: note_of_no_keys(&task.ranges, has_keys),
         raw_keys,
-        restorable: facts.window().restorable(),
-        archive: facts.state,
-        archive_problem,
+        restorable: condition.archive.window().restorable(),
+        condition,
         older_serve,
         pending_migration,
-        pinned,
-        long_term,
         needs_full_copy,
         truncated_to: info
             .map(|info| info.truncate_safepoint)
@@ -555,10 +567,7 @@ async fn describe(
         last_errors: errors,
         lost_history,
         extra_pause_information: pause,
-        snapshot_problem,
-        settings_problem: None,
         hazards,
-        job_reports,
     })
 }
 

@@ -42,7 +42,7 @@ impl History {
         let snapshot = match &source.policy.begin {
             _ if is_long_term => None,
             Begin::Given(base) => Some(base.ts),
-            Begin::Tables(backup) => Some(backup.ts()),
+            Begin::External(backup) => Some(backup.ts()),
             _ => oldest_snapshot(&source.timeline).await?,
         };
         let mut oldest = None;
@@ -51,7 +51,7 @@ impl History {
                 when: When::at(at),
                 ..source.clone()
             };
-            if !matches!(source.policy.begin, Begin::Given(_) | Begin::Tables(_)) {
+            if !matches!(source.policy.begin, Begin::Given(_) | Begin::External(_)) {
                 source.policy.begin = Begin::Preferred(at);
             }
             let data = PastData::open(source, Versions::All, options.clone()).await?;

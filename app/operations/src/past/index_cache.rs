@@ -9,6 +9,9 @@ use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
+use async_trait::async_trait;
+use parking_lot::Mutex;
+use pitr_archive::coverage::Completeness;
 use pitr_archive::coverage::PastLog;
 use pitr_archive::lineage::{History, evidence};
 use pitr_archive::open::undated_metas;
@@ -19,13 +22,13 @@ use pitr_format::object_name::{META_DIR, MetaName, log_folder};
 use pitr_format::sha256::Sha256;
 use pitr_foundation::storage::{is_confidential, private_files};
 use pitr_restore_worker::Plan;
+use pitr_restore_worker::open::Start;
 use pitr_restore_worker::restore::PartitionIndex;
 use pitr_storage::{ObjectInfo, ObjectVersion};
 use pitr_timeline::CheckedState;
+use pitr_timeline::LogState;
+use pitr_timeline::PlanCache;
 use pitr_timeline::archive::oldest_change;
-use pitr_timeline::chosen_log::ChosenLog;
-use pitr_timeline::completeness::Verdict;
-use pitr_timeline::plan::LogState;
 
 use super::Access;
 
@@ -38,8 +41,52 @@ const MAX_COMPARED: usize = 5_000;
 /// What the paths of log objects begin with: their folders are named after days.
 const LOG_PREFIX: &str = "v1/2";
 
-/// The entry of one point in time.
+/// The cache as one command uses it.
 pub(super) struct IndexCache {
+    dir: PathBuf,
+    access: Access,
+    /// The entry that was looked for, and its index if it exists.
+    found: Mutex<Option<(Entry, Option<PartitionIndex>)>>,
+}
+
+impl IndexCache {
+    /// `dir` has all entries of the archive.
+    pub fn new(dir: PathBuf, access: Access) -> Self {
+        IndexCache {
+            dir,
+            access,
+            found: Mutex::default(),
+        }
+    }
+
+    /// Returns the index that belongs to the plan which was found.
+    pub fn take_index(&self) -> Option<PartitionIndex> {
+        self.found.lock().as_mut()?.1.take()
+    }
+
+    /// Stores the index of a state under the name that was looked for.
+    pub fn store(&self, state: &CheckedState, index: &PartitionIndex) {
+        if let Some((entry, _)) = self.found.lock().take() {
+            entry.store(state, index);
+        }
+    }
+}
+
+#[async_trait]
+impl PlanCache for IndexCache {
+    async fn find(&self, start: &Start) -> Result<Option<(Plan, Option<String>)>, Failure> {
+        let entry = Entry::of(self.dir.clone(), start, self.access).await?;
+        let opened = entry.open(start);
+        let (plan, index) = opened
+            .map(|(plan, index, doubt)| ((plan, doubt), index))
+            .unzip();
+        *self.found.lock() = Some((entry, index));
+        Ok(plan)
+    }
+}
+
+/// The entry of one point in time.
+struct Entry {
     /// Of the archive.
     dir: PathBuf,
     name: String,
@@ -47,10 +94,10 @@ pub(super) struct IndexCache {
     names_all_objects: bool,
 }
 
-impl IndexCache {
+impl Entry {
     /// `dir`: for all entries of this archive. To be called before the log is planned.
-    pub async fn of(dir: PathBuf, log: &ChosenLog, access: Access) -> Result<Self, Failure> {
-        let (archive, window) = (log.archive(), log.window());
+    pub async fn of(dir: PathBuf, log: &Start, access: Access) -> Result<Self, Failure> {
+        let (archive, window) = (&log.archive, &log.window);
         let (info, storage, until) = (&archive.info, archive.storage(), window.restored);
         let from = window.start.unwrap_or(info.log_min());
         let (first_meta, first_log) = (format!("{META_DIR}{:016X}", from.get()), log_folder(from));
@@ -84,7 +131,7 @@ impl IndexCache {
         } else {
             evidence::record(archive, until, None).await?
         };
-        let base = log.base().map(|base| {
+        let base = log.base.as_ref().map(|base| {
             let files = base.files.iter().map(|file| (&file.name, &file.sha256));
             (
                 base.storage.uri(),
@@ -107,7 +154,7 @@ impl IndexCache {
             past_log.damage,
         );
         let all = format!("{:?}", (FORM, history, changes, base, window, access));
-        Ok(IndexCache {
+        Ok(Entry {
             dir,
             name: hex::encode(&Sha256::digest(all)[..16]),
             names_all_objects,
@@ -115,7 +162,7 @@ impl IndexCache {
     }
 
     /// What was cached, and why its completeness is unknown if it is; `None` if nothing was, or if it is damaged.
-    pub fn open(&self, log: &ChosenLog) -> Option<(Plan, PartitionIndex, Option<String>)> {
+    pub fn open(&self, log: &Start) -> Option<(Plan, PartitionIndex, Option<String>)> {
         let path = self.dir.join(&self.name);
         let text = fs::read_to_string(path.with_extension("times")).ok()?;
         let mut numbers = text
@@ -127,9 +174,9 @@ impl IndexCache {
             tracing::info!(path = %path.display(), "the cached index is damaged and is being rebuilt");
             return None;
         }
-        let files = log.base().map_or(&[][..], |base| &base.files);
+        let files = log.base.as_ref().map_or(&[][..], |base| &base.files);
         let index = PartitionIndex::open(&path, files).ok()?;
-        let (archive, window) = (log.archive(), log.window());
+        let (archive, window) = (&log.archive, &log.window);
         let plan = Plan {
             start,
             shift,
@@ -148,10 +195,10 @@ impl IndexCache {
     /// Caches the index of a state that lacks nothing, and removes the entries that were used longest ago.
     pub fn store(&self, state: &CheckedState, index: &PartitionIndex) {
         let is_reusable = match state.log.as_ref().map(|log| log.completeness.verdict()) {
-            Some(Verdict::Proven) => true,
+            Some(Completeness::Proven) => true,
             // Without a proof, only the names show that a replica which lagged has caught up.
-            Some(Verdict::Unknown) => self.names_all_objects,
-            Some(Verdict::Gaps) | None => false,
+            Some(Completeness::Unknown) => self.names_all_objects,
+            Some(Completeness::Gaps) | None => false,
         };
         // An entry has no place for this evidence of a loss.
         let has_strays = |log: &LogState| !log.completeness.logs_without_meta.is_empty();

@@ -3,6 +3,8 @@
 //!
 //! | module | |
 //! |---|---|
+//! | [`key_reader`] | the keys of one point in time, in one pass and without a cache |
+//! | [`key_join`] | pairs the keys of two such passes |
 //! | [`view`] | a read-only cluster of a moment, for clients of TiKV |
 //! | [`staged_view`] | a read-only cluster with only the keys that its owner stages |
 //! | [`scan`] | keys and values of one moment or two |
@@ -12,6 +14,8 @@
 pub mod comparison;
 pub mod history;
 mod index_cache;
+pub mod key_join;
+pub mod key_reader;
 mod partition_cache;
 mod partition_states;
 pub mod scan;
@@ -21,34 +25,31 @@ pub mod view;
 use std::convert::Infallible;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
 use pitr_archive::fetch::ATTEMPTS;
 use pitr_archive::scratch::Scratch;
 use pitr_format::EncodedKey;
 use pitr_format::key::decode_prefix;
-use pitr_restore_worker::RestoreOptions;
 use pitr_restore_worker::engine::rocks::RocksEngine;
-use pitr_restore_worker::restore::{PartitionIndex, Versions};
+use pitr_restore_worker::restore::{PartitionIndex, PartitionSource, Versions};
 use pitr_restore_worker::target::EngineTarget;
+use pitr_restore_worker::{Progress, RestoreError, RestoreOptions};
 use pitr_volume::ranges::{setting_key, volume_of};
 
 use index_cache::IndexCache;
-use partition_cache::PartitionCache;
 pub(crate) use partition_cache::remove_keys;
+use partition_cache::{Fetching, PartitionCache};
 use pitr_failure::{Code, Failure};
 use pitr_foundation::ranges;
-use pitr_timeline::{CheckedState, KeySelection, LogSource, Writing, base};
+use pitr_timeline::{CheckedState, KeySelection, LogSource, PlanCache, Writing, base};
 
 /// What is fetched at once: small, because somebody waits for it.
 const PARTITION_BYTES: u64 = 16 << 20;
 /// The same for [`Access::Lookups`].
 const LOOKUP_PARTITION_BYTES: u64 = 1 << 20;
-/// Less metadata is fetched faster than an entry of the local cache is validated.
-const MIN_CACHED_BYTES: u64 = 8 << 20;
-/// Before what failed is fetched again.
-const RETRY_AFTER: Duration = Duration::from_millis(100);
 /// Volumes whose settings are fetched before anything else. Those of others are checked when they are read, as clients do first.
 const MAX_CHECKED_VOLUMES: usize = 8;
 
@@ -94,6 +95,7 @@ struct Selection {
     versions: Versions,
     index: PartitionIndex,
     worker: RestoreOptions,
+    progress: Arc<Progress>,
     cache_bytes: u64,
     scratch: Scratch,
 }
@@ -111,23 +113,17 @@ impl Selection {
         } else {
             Vec::new()
         };
-        let mut log = source.choose().await?;
-        let is_query = options.access != Access::Served;
-        let cache = match options.index_dir.clone() {
-            Some(_) if log.is_long_term() => None,
-            Some(_) if is_query && log.plan_by_keys(MIN_CACHED_BYTES).await => None,
-            Some(dir) => Some(IndexCache::of(dir, &log, options.access).await?),
-            None => None,
-        };
-        let (plan, index) = match cache.as_ref().and_then(|cache| cache.open(&log)) {
-            Some((slices, index, doubt)) => (log.with_cached_slices(slices, doubt), Some(index)),
-            None => {
-                if is_query {
-                    log.plan_by_keys(u64::MAX).await;
-                }
-                (log.check().await?, None)
-            }
-        };
+        let cache = options
+            .index_dir
+            .clone()
+            .map(|dir| IndexCache::new(dir, options.access));
+        let by_keys = options.access != Access::Served;
+        let plans = cache.as_ref().map(|cache| cache as &dyn PlanCache);
+        let plan = source.open_with(by_keys, plans).await?;
+        let mut index = None;
+        if plan.log.is_none() {
+            index = cache.as_ref().and_then(IndexCache::take_index);
+        }
         let is_new = index.is_none();
         let mut selection = Selection::with(plan, versions, options, index).await?;
         // A snapshot in doubt, or a state that replaces a refused log, may not be the one after which the entry is named.
@@ -196,9 +192,21 @@ impl Selection {
             versions,
             index,
             worker,
+            progress: Arc::default(),
             cache_bytes: options.cache_bytes,
             scratch,
         })
+    }
+
+    fn partition_source(&self) -> Result<PartitionSource<'_>, Failure> {
+        self.plan
+            .partition_source(&self.index, self.versions, &self.worker, &self.progress)
+            .map_err(|failure| reading_failure(failure, &self.plan))
+    }
+
+    async fn conclude<T>(&self, ended: Result<T, RestoreError>) -> Result<T, Failure> {
+        let result = self.plan.conclude(ended, false, &self.progress).await;
+        result.map_err(|failure| reading_failure(failure, &self.plan))
     }
 
     /// Where the data may lie.
@@ -280,28 +288,36 @@ impl PastData {
 
     /// Fetches the partitions that are wanted.
     async fn fetch(&self) -> Infallible {
-        let Selection { plan, worker, .. } = &self.selection;
-        let env = &plan.env;
-        let target = EngineTarget::new(Arc::new(self.engine.clone()), env.spawner.clone());
+        let selection = &self.selection;
+        let spawner = selection.plan.env.spawner.clone();
+        let target = EngineTarget::new(Arc::new(self.engine.clone()), spawner);
+        let source = selection.partition_source();
+        let concurrency = source.as_ref().map_or(1, PartitionSource::concurrency);
+        let mut running = FuturesUnordered::new();
         loop {
-            let writing = Writing {
-                ledger: Some(self.cache.as_ref()),
-                index: Some(&self.selection.index),
-                needs_scan_digest: false,
-                ..writing(self.selection.versions)
-            };
-            let ended = plan
-                .write_to(&target, writing, worker.clone(), Arc::default())
-                .await;
-            let reason = match ended {
-                Ok(_) => Failure::new(Code::Internal, "reading the archive ended early"),
-                Err(failure) => reading_failure(failure, plan),
-            };
-            tracing::warn!(reason = reason.what, "a part of the archive cannot be read");
-            self.cache.fail(&reason);
-            env.clock.sleep(RETRY_AFTER).await;
-            self.cache.wait_until_wanted().await;
+            tokio::select! {
+                next = self.cache.next_wanted(), if running.len() < concurrency => {
+                    running.push(self.fetch_one(next, &source, &target));
+                }
+                Some(()) = running.next() => {}
+            }
         }
+    }
+
+    async fn fetch_one(
+        &self,
+        fetching: Fetching<'_>,
+        source: &Result<PartitionSource<'_>, Failure>,
+        target: &EngineTarget<RocksEngine>,
+    ) {
+        let written = match source {
+            Ok(source) => {
+                let ended = source.write(fetching.partition(), target).await;
+                self.selection.conclude(ended).await
+            }
+            Err(failure) => Err(failure.clone()),
+        };
+        fetching.finish(written.map(|partition| partition.report.written_bytes));
     }
 }
 

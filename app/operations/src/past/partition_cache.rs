@@ -1,12 +1,9 @@
 //! The parts of an archive that clients have read: fetched when they are needed, kept on the local disk up to a limit.
-//!
-//! A restore that never ends does the work: it takes the partitions that are wanted here as if they were the last ones left.
 
 use std::convert::Infallible;
 use std::pin::pin;
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use pitr_failure::Failure;
@@ -15,8 +12,7 @@ use pitr_format::key::{DATA_PREFIX, data_key};
 use pitr_restore_worker::Env;
 use pitr_restore_worker::engine::rocks::RocksEngine;
 use pitr_restore_worker::engine::{EngineCf, EngineError};
-use pitr_restore_worker::restore::{Ledger, Partition, RestoredPartition};
-use pitr_restore_worker::target::TargetError;
+use pitr_restore_worker::restore::Partition;
 use tokio::sync::Notify;
 
 use super::partition_states::PartitionStates;
@@ -52,6 +48,40 @@ impl Drop for Reading {
         if states.is_above(self.cache.limit) {
             self.cache.changed.notify_waiters();
         }
+    }
+}
+
+/// A partition that is being fetched. If this is dropped before it has finished, the next reader asks for the partition again.
+pub(super) struct Fetching<'a> {
+    cache: &'a PartitionCache,
+    partition: usize,
+}
+
+impl Fetching<'_> {
+    pub fn partition(&self) -> usize {
+        self.partition
+    }
+
+    /// Records the size of the partition, or passes a failure to its readers.
+    pub fn finish(self, bytes: Result<u64, Failure>) {
+        let mut states = self.cache.states.lock();
+        match bytes {
+            Ok(bytes) => states.fetched(self.partition, bytes),
+            Err(failure) => {
+                tracing::warn!(
+                    reason = failure.what,
+                    "a part of the archive cannot be read"
+                );
+                states.fail(self.partition, failure);
+            }
+        }
+    }
+}
+
+impl Drop for Fetching<'_> {
+    fn drop(&mut self) {
+        self.cache.states.lock().cancel(self.partition);
+        self.cache.changed.notify_waiters();
     }
 }
 
@@ -102,20 +132,16 @@ impl PartitionCache {
         }
     }
 
-    /// The restore has ended, and everything that it was fetching is left to do.
-    pub fn fail(&self, reason: &Failure) {
-        self.states.lock().fail(reason);
-        self.changed.notify_waiters();
+    /// Waits for a partition that a reader needs, or will probably need next.
+    pub async fn next_wanted(&self) -> Fetching<'_> {
+        let partition = self.wait_for(|| self.states.lock().take()).await;
+        Fetching {
+            cache: self,
+            partition,
+        }
     }
 
-    /// Waits for a reader whose partition is not there.
-    pub async fn wait_until_wanted(&self) {
-        self.wait_for(|| self.states.lock().is_any_wanted().then_some(()))
-            .await;
-    }
-
-    /// Removes what was read longest ago whenever there is more than the limit. It must not end with a restore that fails: a removal
-    /// that nobody waits for could reach data that are fetched again.
+    /// Removes what was read longest ago whenever there is more than the limit.
     pub async fn keep_within_limit(&self) -> Infallible {
         loop {
             let oldest = || self.states.lock().take_oldest(self.limit);
@@ -151,28 +177,4 @@ pub(crate) fn remove_keys(engine: &RocksEngine, keys: &EncodedRange) -> Result<(
         removed.map_err(|error| engine.error("remove", error))?;
     }
     Ok(())
-}
-
-#[async_trait]
-impl Ledger for PartitionCache {
-    async fn begin(&self, _: Vec<Partition>) -> Result<Vec<Partition>, TargetError> {
-        Ok(self.partitions.clone())
-    }
-
-    async fn take(&self, most: usize) -> Result<Vec<usize>, TargetError> {
-        let taken = || Some(self.states.lock().take(most)).filter(|taken| !taken.is_empty());
-        Ok(self.wait_for(taken).await)
-    }
-
-    async fn written(&self, restored: RestoredPartition) -> Result<(), TargetError> {
-        let bytes = restored.report.written_bytes;
-        self.states.lock().fetched(restored.partition, bytes);
-        self.changed.notify_waiters();
-        Ok(())
-    }
-
-    async fn restored(&self) -> Result<Vec<RestoredPartition>, TargetError> {
-        // There is always more that could be wanted.
-        std::future::pending().await
-    }
 }

@@ -13,8 +13,6 @@ pub(super) struct PartitionStates {
     bytes: u64,
     /// Counts accesses.
     time: u64,
-    /// After a failure, partitions are fetched one by one, so that it is known which one fails.
-    is_one_by_one: bool,
 }
 
 #[derive(Clone, Default)]
@@ -60,7 +58,6 @@ impl PartitionStates {
             neighbors: VecDeque::new(),
             bytes: 0,
             time: 0,
-            is_one_by_one: false,
         }
     }
 
@@ -113,33 +110,14 @@ impl PartitionStates {
         true
     }
 
-    /// Whether a reader waits for a partition that nobody fetches.
-    pub fn is_any_wanted(&self) -> bool {
-        !self.wanted.is_empty()
-    }
-
-    /// Partitions to fetch now.
-    pub fn take(&mut self, most: usize) -> Vec<usize> {
-        let most = if !self.is_one_by_one {
-            most
-        } else if self.fetching().next().is_some() {
-            0
-        } else {
-            1
-        };
-        let mut taken: Vec<_> = (0..most).map_while(|_| self.wanted.pop_front()).collect();
-        if taken.is_empty() && most > 0 {
-            taken.extend(self.neighbors.pop_front());
-        }
-        for partition in &taken {
-            self.entries[*partition].stage = Stage::Fetching;
-        }
-        taken
-    }
-
-    fn fetching(&self) -> impl Iterator<Item = usize> {
-        let entries = self.entries.iter().enumerate();
-        entries.filter_map(|(at, entry)| (entry.stage == Stage::Fetching).then_some(at))
+    /// Returns the partition to fetch next.
+    pub fn take(&mut self) -> Option<usize> {
+        let partition = self
+            .wanted
+            .pop_front()
+            .or_else(|| self.neighbors.pop_front())?;
+        self.entries[partition].stage = Stage::Fetching;
+        Some(partition)
     }
 
     /// A partition is there.
@@ -150,30 +128,21 @@ impl PartitionStates {
         entry.bytes = bytes;
         entry.last_read = self.time;
         self.bytes += bytes;
-        self.is_one_by_one &= !self.wanted.is_empty();
     }
 
-    /// Fetching has ended with an error. Its reason is that of the one partition that was fetched. If there were several, they are
-    /// wanted again; if there was none, nothing can be fetched, and all who wait get the reason.
-    pub fn fail(&mut self, reason: &Failure) {
-        let mut failed: Vec<_> = self.fetching().collect();
-        self.is_one_by_one = failed.len() > 1;
-        if failed.is_empty() {
-            failed.extend(self.wanted.drain(..));
-        }
-        for partition in failed {
-            let entry = &mut self.entries[partition];
-            if self.is_one_by_one {
-                entry.stage = Stage::Wanted;
-                self.wanted.push_back(partition);
-            } else {
-                entry.stage = Stage::Absent;
-                entry.failures += 1;
-                entry.reason = Some(reason.clone());
-            }
-        }
-        for neighbor in self.neighbors.drain(..) {
-            self.entries[neighbor].stage = Stage::Absent;
+    /// Records why a partition could not be fetched, for those who wait for it.
+    pub fn fail(&mut self, partition: usize, reason: Failure) {
+        let entry = &mut self.entries[partition];
+        entry.stage = Stage::Absent;
+        entry.failures += 1;
+        entry.reason = Some(reason);
+    }
+
+    /// Forgets that a partition is being fetched, if it still is.
+    pub fn cancel(&mut self, partition: usize) {
+        let entry = &mut self.entries[partition];
+        if entry.stage == Stage::Fetching {
+            entry.stage = Stage::Absent;
         }
     }
 
@@ -223,14 +192,9 @@ mod tests {
         for partition in [0, 2] {
             assert!(states.access(partition, 0).unwrap().adds_work);
         }
-        assert_eq!(states.take(5), [0, 2]);
-        states.fail(&failure("one of them"));
-        assert!(states.access(0, 0).is_ok() && states.access(2, 0).is_ok());
-        assert_eq!(states.take(5), [0]);
-        assert_eq!(states.take(5), [0; 0], "one at a time");
-        states.fail(&failure("damaged"));
+        assert_eq!([states.take(), states.take()], [Some(0), Some(2)]);
+        states.fail(0, failure("damaged"));
         assert_eq!(states.access(0, 0), Err(failure("damaged")));
-        assert_eq!(states.take(5), [2]);
         states.fetched(2, 1);
         assert!(states.access(2, 0).unwrap().is_present);
         // Whoever comes later tries again.
@@ -238,12 +202,13 @@ mod tests {
     }
 
     #[test]
-    fn whoever_waits_learns_that_nothing_can_be_fetched() {
+    fn a_partition_whose_fetch_was_cancelled_is_fetched_for_the_next_reader() {
         let mut states = PartitionStates::new(1);
         states.access(0, 0).unwrap();
-        states.fail(&failure("no space"));
-        assert_eq!(states.access(0, 0), Err(failure("no space")));
-        assert!(!states.is_any_wanted());
+        assert_eq!(states.take(), Some(0));
+        states.cancel(0);
+        assert!(states.access(0, 0).unwrap().adds_work);
+        assert_eq!(states.take(), Some(0));
     }
 
     #[test]
@@ -252,7 +217,7 @@ mod tests {
         for partition in 0..3 {
             states.access(partition, 0).unwrap();
         }
-        for partition in states.take(3) {
+        while let Some(partition) = states.take() {
             states.fetched(partition, 10);
         }
         states.begin_read(0);

@@ -3,6 +3,8 @@
 use std::collections::VecDeque;
 use std::ops::ControlFlow;
 
+use bytes::Bytes;
+use futures::stream;
 use pitr_failure::{Code, Failure};
 use pitr_format::{EncodedKey, EncodedRange, Ts};
 use pitr_foundation::ranges::RawRange;
@@ -14,6 +16,7 @@ use pitr_restore_worker::browse::{
 use pitr_restore_worker::engine::rocks::RocksEngine;
 
 use super::PastData;
+use super::key_join::Pages;
 use super::partition_cache::Reading;
 
 /// Keys that are read at a time,
@@ -228,6 +231,46 @@ impl<const N: usize> Scan<'_, N> {
             .filter_map(|range| range.intersect(&wanted));
         self.ranges = rest.collect();
     }
+}
+
+impl<'a> Scan<'a, 1> {
+    /// Returns the remaining keys that have a value.
+    pub(super) fn into_pages(self) -> Pages<'a, Found> {
+        Box::pin(stream::try_unfold(self, |mut scan| async move {
+            let entries = scan.next().await?;
+            Ok(entries.map(|entries| (values_of(entries), scan)))
+        }))
+    }
+}
+
+/// Returns the keys of a range that have a value in an engine.
+pub(crate) fn engine_pages<'a>(
+    engine: &'a RocksEngine,
+    env: &'a Env,
+    range: EncodedRange,
+    at: Ts,
+) -> Pages<'a, Found> {
+    let next_page = move |ranges: VecDeque<EncodedRange>| async move {
+        if ranges.is_empty() {
+            return Ok(None);
+        }
+        let engine = engine.clone();
+        let reading = read_engine(env, move || read(&engine, ranges, [at], |_| true));
+        let (entries, rest) = reading.await?;
+        Ok(Some((values_of(entries), rest)))
+    };
+    Box::pin(stream::try_unfold(VecDeque::from([range]), next_page))
+}
+
+fn values_of(entries: Vec<Entry<1>>) -> Vec<(Bytes, Found)> {
+    let with_value = |Entry {
+                          key,
+                          found: [found],
+                      }| {
+        let found = found.filter(|found: &Found| found.value.is_some())?;
+        Some((Bytes::from(key), found))
+    };
+    entries.into_iter().filter_map(with_value).collect()
 }
 
 /// Reads the temporary engine without holding others up.

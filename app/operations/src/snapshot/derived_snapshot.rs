@@ -3,7 +3,7 @@
 //!
 //! ```text
 //! make
-//! ├─ Timeline::at             the newest usable snapshot before the moment, and the log since then, complete or refused
+//! ├─ LogSource::open             the newest usable snapshot before the moment, and the log since then, complete or refused
 //! ├─ Unchanged::take          files of that snapshot in which the log has changed nothing: the new one refers to them
 //! ├─ CheckedState::write_to   sorts the rest, partition by partition
 //! │  └─ SnapshotFolder        writes the files of each partition into the archive, and reads them first as a restore would
@@ -36,7 +36,6 @@ use pitr_restore_worker::Progress;
 use pitr_restore_worker::base::Base;
 use pitr_restore_worker::restore::RestoreOptions;
 use pitr_restore_worker::sst::rocks::RocksSstFactory;
-use pitr_timeline::plan::RestorePlan;
 use pitr_timeline::{
     CheckedState, LogSource, Purpose, Timeline, Warning, Writing, snapshot_folders, summary,
 };
@@ -242,7 +241,7 @@ async fn make_of(
 
 /// The report of a snapshot with these `files`, of which those that are `referenced` were there before.
 fn describe(
-    plan: &RestorePlan,
+    plan: &CheckedState,
     folder: &str,
     files: &[File],
     referenced: &[File],

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! create
-//! ├─ Timeline::at     the newest snapshot and the log since then, exact or refused
+//! ├─ LogSource::open     the newest snapshot and the log since then, exact or refused
 //! ├─ SnapshotReader   reads the nearest state, so that only intact files are shared
 //! ├─ files::write     compares the records with those files, and writes the rest
 //! ├─ SnapshotReader   reads the new files back

@@ -1,6 +1,7 @@
 //! What a sidecar says of itself on `/status.json`: written by the daemon, read by the verbs that ask it.
 
 use std::collections::BTreeMap;
+use std::ops::{Deref, DerefMut};
 use std::time::Duration;
 
 use pitr_cluster::tls::Standing;
@@ -15,6 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use super::cluster_findings::ClusterFindings;
 use super::copies::CopyStatus;
+use crate::log::condition::TaskCondition;
 use crate::log::job_reports::JobReports;
 use crate::log::long_term::LongTermStatus;
 use crate::retention::pinned::PinnedData;
@@ -59,21 +61,12 @@ pub struct TaskStatus {
     pub held_by: Option<HeldBy>,
     /// The change stream and its regions, once they are followed.
     pub tracking: Option<RegionStatus>,
-    /// What can be restored from its archive, as it was read in the last minutes.
+    /// The state of its archive and its jobs.
     #[serde(flatten)]
-    pub archive: ArchiveState,
+    pub condition: TaskCondition,
     /// When the archive was last read, or that last failed; absent before the first attempt.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub archive_read_at: Option<time::Shown>,
-    /// Why the archive cannot be read; absent if it can.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub archive_problem: Option<String>,
-    /// What pins retain outside the retention period; absent if nothing.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub pinned: Option<PinnedData>,
-    /// Its long-term states, if this process runs its jobs.
-    #[serde(flatten)]
-    pub long_term: LongTermStatus,
     /// The second copy that `serve` maintains, as it was when the archive was last read.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub copy: Option<CopyStatus>,
@@ -92,15 +85,6 @@ pub struct TaskStatus {
     /// Stores where TiKV writes the log itself, if this process coordinates that.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub tikv_logs: Vec<TikvLog>,
-    /// Why a snapshot that is due cannot be taken, if this process coordinates the task.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub snapshot_problem: Option<String>,
-    /// How the task differs from the configuration of this process.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub settings_problem: Option<String>,
-    /// Its coordinator and its background jobs, as last read from PD.
-    #[serde(flatten)]
-    pub job_reports: JobReports,
     /// What PD and the stores say about it, in the process that has asked them.
     #[serde(skip)]
     pub cluster: ClusterFindings,
@@ -110,6 +94,20 @@ pub struct TaskStatus {
     /// The first of its JuiceFS volumes that retains its contents too briefly, in the coordinator.
     #[serde(skip)]
     pub volume_fault: Option<VolumeFault>,
+}
+
+impl Deref for TaskStatus {
+    type Target = TaskCondition;
+
+    fn deref(&self) -> &TaskCondition {
+        &self.condition
+    }
+}
+
+impl DerefMut for TaskStatus {
+    fn deref_mut(&mut self) -> &mut TaskCondition {
+        &mut self.condition
+    }
 }
 
 /// Regions of a task on this store.

@@ -9,6 +9,9 @@ use pitr_foundation::ranges::{self, RawRange};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::tidb_schema::{Owner, Schema};
+use crate::past::key_join::{KeyJoin, KeyPair, Pages};
+use crate::past::scan::Found;
+use pitr_failure::Failure;
 
 /// More ranges than this are joined.
 const MAX_RANGES: usize = 8;
@@ -164,6 +167,33 @@ pub(super) struct Collector {
 }
 
 impl Collector {
+    /// Compares the keys of the archive with those of the cluster. A commit time of zero in the cluster means that it is unknown.
+    pub async fn compare(
+        mut self,
+        archive: Pages<'_, Found>,
+        cluster: Pages<'_, Found>,
+    ) -> Result<Differences, Failure> {
+        let mut join = KeyJoin::new(archive, cluster);
+        while let Some(KeyPair { key, left, right }) = join.next().await? {
+            let Some(real) = right else {
+                self.add(&key, Comparison::OnlyInArchive, None);
+                continue;
+            };
+            let committed = (!real.committed.is_zero()).then_some(real.committed);
+            match left {
+                None => self.add(&key, Comparison::OnlyInCluster, committed),
+                Some(logged) if logged.value == real.value => {
+                    self.add(&key, Comparison::Equal, None)
+                }
+                Some(logged) => {
+                    let newest = committed.map(|time| time.max(logged.committed));
+                    self.add(&key, Comparison::OtherValue, newest);
+                }
+            }
+        }
+        Ok(self.finish())
+    }
+
     pub fn new(schemas: Arc<Schemas>) -> Self {
         Collector {
             schemas,

@@ -1,6 +1,5 @@
 //! Compares what a running cluster shows at a moment with what the archive has: by a digest, and where that differs, key by key.
 
-use std::cmp::Ordering;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -10,17 +9,16 @@ use pitr_cluster::kv::KvClient;
 use pitr_env::Pacer;
 use pitr_failure::{Code, Failure};
 use pitr_format::digest::QuickDigest;
-use pitr_format::{EncodedKey, EncodedRange, Ts, tidb_keys};
+use pitr_format::{EncodedRange, Ts, tidb_keys};
 use pitr_foundation::cluster::{Cluster, scan};
 use pitr_restore_worker::Env;
-use pitr_restore_worker::browse::{BrowseError, keys_at};
 use pitr_restore_worker::engine::rocks::RocksEngine;
 use pitr_timeline::check_ages::SCAN_RATE;
 use tokio::sync::OnceCell;
 
-use super::differing_keys::{Collector, Comparison, DifferingKeys, Schemas};
+use super::differing_keys::{Collector, DifferingKeys, Schemas};
 use super::tidb_schema::Schema;
-use crate::past::scan::read_engine;
+use crate::past::scan::{Found, engine_pages};
 
 /// A partition with more regions than this has small ones, whose scans mostly wait for answers.
 const REGIONS_PER_SCAN: usize = 128;
@@ -113,31 +111,18 @@ impl LiveCluster {
             return Ok(DifferingKeys::default());
         };
         let schemas = self.schemas.get_or_try_init(|| self.read_schemas()).await?;
-        let mut collector = Collector::new(schemas.clone());
-
-        let mut scan = self.client.scan(first, end, self.at);
-        let (mut start, mut is_end) = (range.start.clone(), false);
-        while !is_end {
-            let page = scan.next_page().await?;
-            is_end = page.is_none();
-            let page = page.unwrap_or_default();
+        let scan = self.client.scan(first, end, self.at);
+        let cluster = futures::stream::try_unfold(scan, |mut scan| async move {
+            let Some(page) = scan.next_page().await? else {
+                return Ok(None);
+            };
             let bytes = page.iter().map(|(key, value)| key.len() + value.len());
             self.pace(env, bytes.sum::<usize>() as u64).await;
-            let end = match page.last() {
-                Some((last, _)) => EncodedKey::encode(&[last, &[0][..]].concat()).into_bytes(),
-                None => range.end.clone(),
-            };
-            let (engine, at, part) = (
-                engine.clone(),
-                self.at,
-                EncodedRange::new(start, end.clone()),
-            );
-            let comparing = move || compare_page(&engine, &part, at, &page, collector);
-            collector = read_engine(env, comparing).await?;
-            start = end;
-        }
-
-        let found = collector.finish();
+            Ok(Some((page.into_iter().map(without_time).collect(), scan)))
+        });
+        let archive = engine_pages(engine, env, range.clone(), self.at);
+        let collector = Collector::new(schemas.clone());
+        let found = collector.compare(archive, cluster.boxed()).await?;
         if found.undecided > 0 {
             let what = "the schema of TiDB has an unknown format, so dropped tables cannot be told from lost deletions";
             return Err(Failure::new(Code::Internal, what).effect("the log was not compared"));
@@ -171,34 +156,11 @@ impl LiveCluster {
     }
 }
 
-/// Compares all that the cluster has in a range with what the engine has.
-fn compare_page(
-    engine: &RocksEngine,
-    range: &EncodedRange,
-    at: Ts,
-    page: &[(Bytes, Bytes)],
-    mut collector: Collector,
-) -> Result<Collector, BrowseError> {
-    let mut page = page.iter().peekable();
-    for key in keys_at(engine, range, [at]) {
-        let key = key?;
-        let [version] = &key.versions;
-        let Some(value) = key.value(engine, version.as_ref())? else {
-            continue;
-        };
-        while let Some((only_there, _)) = page.next_if(|(other, _)| other[..] < key.user_key[..]) {
-            collector.add(only_there, Comparison::OnlyInCluster, None);
-        }
-
-        let same_key =
-            page.next_if(|(other, _)| other.as_ref().cmp(&key.user_key) == Ordering::Equal);
-        let comparison = match same_key {
-            Some((_, other)) if *other == value => Comparison::Equal,
-            Some(_) => Comparison::OtherValue,
-            None => Comparison::OnlyInArchive,
-        };
-        collector.add(&key.user_key, comparison, None);
-    }
-    page.for_each(|(only_there, _)| collector.add(only_there, Comparison::OnlyInCluster, None));
-    Ok(collector)
+/// A scan of the cluster does not return commit times.
+fn without_time((key, value): (Bytes, Bytes)) -> (Bytes, Found) {
+    let found = Found {
+        committed: Ts::ZERO,
+        value: Some(value.into()),
+    };
+    (key, found)
 }

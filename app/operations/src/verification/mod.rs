@@ -3,7 +3,7 @@
 //!
 //! ```text
 //! run
-//! ├─ Timeline::at               what a restore to that moment would read
+//! ├─ LogSource::open               what a restore to that moment would read
 //! ├─ ScratchRestore             writes a partition into a scratch RocksDB, which ingests summarized files unchanged
 //! │  └─ PartitionChecks         what a reader sees there is what the records say, and what the cluster shows; then it is removed
 //! └─ last_runs::keep            leaves the result in the archive, for `status`, the metrics and the admin page
@@ -31,10 +31,10 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use pitr_archive::Archive;
+use pitr_archive::coverage::Completeness;
 use pitr_archive::inventory::tail;
 use pitr_format::Ts;
 use pitr_restore_worker::Progress;
-use pitr_timeline::completeness::Verdict;
 use pitr_timeline::{
     Begin, CheckedState, KeySelection, LogSource, Purpose, Timeline, Trust, last_runs, lineage,
 };
@@ -74,7 +74,7 @@ pub struct Verified {
     /// Digest over all keys and values, as that of `verify scan`.
     pub scan_digest: String,
     /// Whether the archive holds every change up to that point in time.
-    pub completeness: Verdict,
+    pub completeness: Completeness,
     /// Whether the data is proven to equal that of the cluster.
     pub verified: bool,
     /// Why a restore to that moment would exit with 23, although nothing is known to be wrong.

@@ -2,9 +2,10 @@
 
 use async_trait::async_trait;
 use parking_lot::Mutex;
+use pitr_failure::restore::target_error;
 use pitr_failure::{Code, Failure, advice, command};
 use pitr_format::digest::QuickDigest;
-use pitr_format::{Class, EncodedRange, Ts};
+use pitr_format::{EncodedRange, Ts};
 use pitr_foundation::plural::counted;
 use pitr_foundation::ranges;
 use pitr_restore_worker::Env;
@@ -25,7 +26,6 @@ pub(super) struct PartitionChecks<'a> {
     at: Ts,
     env: Env,
     live: Option<LiveCluster>,
-    failure: Mutex<Option<Failure>>,
     differing: &'a Mutex<DifferingKeys>,
 }
 
@@ -45,14 +45,8 @@ impl<'a> PartitionChecks<'a> {
             at,
             env,
             live,
-            failure: Mutex::new(None),
             differing,
         }
-    }
-
-    /// Why a check ended the restore.
-    pub fn failure(&self) -> Option<Failure> {
-        self.failure.lock().take()
     }
 
     /// Fails if the cluster differs.
@@ -85,14 +79,12 @@ impl<'a> PartitionChecks<'a> {
                 counted(seen.count(), "key"),
                 expected.count()
             );
-            return Err(Failure::new(Code::TargetDiffers, what)
-                .effect("a restore to this point in time would fail its verification")
-                .action(advice![
-                    "run ",
-                    command!["verify data", Archive],
-                    ", and report the problem with the output of ",
-                    command!["diagnose", Cluster]
-                ]));
+            return Err(Failure::new(Code::TargetDiffers, what).action(advice![
+                "run ",
+                command!["verify data", Archive],
+                ", and report the problem with the output of ",
+                command!["diagnose", Cluster]
+            ]));
         }
         if let Some(live) = &self.live {
             live.pace(&self.env, restored.report.written_bytes).await;
@@ -139,11 +131,8 @@ impl Ledger for PartitionChecks<'_> {
     }
 
     async fn written(&self, restored: RestoredPartition) -> Result<(), TargetError> {
-        if let Err(failure) = self.check(&restored).await {
-            let error = TargetError::new(Class::Permanent, &failure.what);
-            self.failure.lock().get_or_insert(failure);
-            return Err(error);
-        }
+        let checked = self.check(&restored).await;
+        checked.map_err(|failure| target_error(&failure))?;
         self.ledger.written(restored).await
     }
 

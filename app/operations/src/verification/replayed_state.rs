@@ -1,10 +1,9 @@
 //! Reads the state at the time of a snapshot from a given origin, and compares two such states.
 
-use std::cmp::Ordering;
-use std::collections::VecDeque;
 use std::path::Path;
 use std::sync::Arc;
 
+use futures::TryStreamExt;
 use pitr_archive::verdict::Origin;
 use pitr_budget::MemoryBudget;
 use pitr_failure::restore::restore_failure;
@@ -14,21 +13,18 @@ use pitr_format::digest::ScanDigest;
 use pitr_format::{Ts, tidb_keys};
 use pitr_foundation::ranges::{self, RawRange};
 use pitr_foundation::time;
+use pitr_restore_worker::restore::MIN_MEMORY;
 use pitr_restore_worker::restore::UnchangedFiles;
-use pitr_restore_worker::restore::{MIN_MEMORY, Versions};
 use pitr_timeline::KeySelection;
 use pitr_timeline::{Begin, CheckedState, LogSource, Policy, Timeline, When, Writing};
 use serde::{Deserialize, Serialize};
 
-use super::differing_keys::{Collector, Comparison, Differences, Schemas};
+use super::differing_keys::{Collector, Differences, Schemas};
 use super::snapshots::{compare_sha256, lengthened};
 use super::tidb_schema::Schema;
-use crate::past::scan::{Entry, Scan};
-use crate::past::{Access, Options, PastData};
+use crate::past::key_reader::KeyReader;
+use crate::past::{Access, Options};
 use crate::snapshot::key_parts::KeyPart;
-
-/// The disk space for each of the two states while they are compared key by key.
-const CACHE_BYTES: u64 = 128 << 20;
 
 fn source(timeline: Timeline, origin: Origin, at: Ts) -> LogSource {
     let begin = if origin.is_snapshot {
@@ -155,7 +151,7 @@ async fn replay(
         let summarized = state.summary().await.visible(&unchanged.files);
         if let Some(summarized) = summarized.filter(|digest| digest.quick().is_some()) {
             damage.extend(compare_sha256(&changed, &unchanged.files, &state.env).await?);
-            (sum, state.plan_mut().base) = (summarized, Some(changed));
+            (sum, state.base) = (summarized, Some(changed));
         }
         if let Some(damage) = damage.pop() {
             let failure = state
@@ -178,37 +174,30 @@ async fn compare_keys(
     compared: &[RawRange],
     temp_dir: &Path,
 ) -> Result<Differences, Failure> {
-    let (at, keys) = (snapshot.at, timeline.ranges());
+    let at = snapshot.at;
+    let keys = timeline.ranges();
     let cluster = open_state(timeline, snapshot, at, temp_dir).await?;
-
-    let comparing = async {
-        let current = read_schema(&cluster, keys, at).await?;
-        let before = match current {
-            Schema::Known(_) if previous.is_snapshot => {
-                let data = open_state(timeline, previous, previous.at, temp_dir).await?;
-                Box::pin(data.while_read(read_schema(&data, keys, previous.at))).await?
-            }
-            Schema::Unknown => Schema::Unknown,
-            _ => Schema::Absent,
-        };
-
-        let archive = open_state(timeline, previous, at, temp_dir).await?;
-        let scanning = async {
-            let mut collector = Collector::new(Arc::new(Schemas { before, current }));
-            let mut sides = [&archive, &cluster].map(|data| Cursor::new(data.scan(compared, at)));
-            while compare_next(&mut sides, &mut collector).await? {}
-            Ok::<_, Failure>(collector.finish())
-        };
-        Box::pin(archive.while_read(scanning)).await
+    let current = read_schema(&cluster, keys).await?;
+    let before = match current {
+        Schema::Known(_) if previous.is_snapshot => {
+            let data = open_state(timeline, previous, previous.at, temp_dir).await?;
+            read_schema(&data, keys).await?
+        }
+        Schema::Unknown => Schema::Unknown,
+        _ => Schema::Absent,
     };
-    cluster.while_read(Box::pin(comparing)).await
+
+    let archive = open_state(timeline, previous, at, temp_dir).await?;
+    let collector = Collector::new(Arc::new(Schemas { before, current }));
+    collector
+        .compare(archive.pages(compared), cluster.pages(compared))
+        .await
 }
 
 /// `logged`: the keys that `data` has. A log of single tables lacks the schema, and cannot show whether the cluster has one.
-async fn read_schema(data: &PastData, logged: &[RawRange], at: Ts) -> Result<Schema, Failure> {
+async fn read_schema(data: &KeyReader, logged: &[RawRange]) -> Result<Schema, Failure> {
     let version = tidb_keys::schema_version();
-    if ranges::overlap(logged, &ranges::of_key(&version)) && data.get(&version, at).await?.is_none()
-    {
+    if ranges::overlap(logged, &ranges::of_key(&version)) && data.get(&version).await?.is_none() {
         return Ok(Schema::Absent);
     }
 
@@ -217,14 +206,11 @@ async fn read_schema(data: &PastData, logged: &[RawRange], at: Ts) -> Result<Sch
         return Ok(Schema::Unknown);
     }
 
-    let mut scan = data.scan(&databases, at);
+    let mut pages = data.pages(&databases);
     let mut schema = Schema::empty();
-    while let Some(entries) = scan.next().await? {
-        for entry in entries {
-            let [found] = entry.found;
-            if let Some(value) = found.and_then(|found| found.value) {
-                schema.add(&entry.key, &value);
-            }
+    while let Some(page) = pages.try_next().await? {
+        for (key, found) in page {
+            schema.add(&key, &found.value.unwrap_or_default());
         }
     }
     Ok(schema)
@@ -236,7 +222,7 @@ async fn open_state(
     origin: Origin,
     at: Ts,
     temp_dir: &Path,
-) -> Result<PastData, Failure> {
+) -> Result<KeyReader, Failure> {
     let mut env = timeline.archive().env().clone();
     env.budget = MemoryBudget::new(MIN_MEMORY.max(env.budget.limit() / 2));
     let mut own = Timeline::open(timeline.storage().clone(), env).await?;
@@ -245,73 +231,11 @@ async fn open_state(
 
     let options = Options {
         temp_dir: temp_dir.to_owned(),
-        cache_bytes: CACHE_BYTES,
+        cache_bytes: 0,
         index_dir: None,
         access: Access::Scan,
     };
-    let data = PastData::open(source(own, origin, at), Versions::Newest, options).await?;
+    let data = KeyReader::open(source(own, origin, at), options).await?;
     require_origin(data.plan(), origin)?;
     Ok(data)
-}
-
-/// Compares the smallest key that is left. Returns false if there is none.
-async fn compare_next(
-    [archive, cluster]: &mut [Cursor<'_>; 2],
-    collector: &mut Collector,
-) -> Result<bool, Failure> {
-    let order = match (archive.peek().await?, cluster.peek().await?) {
-        (None, None) => return Ok(false),
-        (Some(_), None) => Ordering::Less,
-        (None, Some(_)) => Ordering::Greater,
-        (Some(logged), Some(real)) => logged.cmp(real),
-    };
-    let logged = archive.entries.pop_front_if(|_| order.is_le());
-    let real = cluster.entries.pop_front_if(|_| order.is_ge());
-
-    let version = |entry: Option<Entry<1>>| {
-        let Entry {
-            key,
-            found: [found],
-        } = entry?;
-        Some((key, found?))
-    };
-    match (version(logged), version(real)) {
-        (Some((key, logged)), Some((_, real))) if logged.value == real.value => {
-            collector.add(&key, Comparison::Equal, None)
-        }
-        (Some((key, logged)), Some((_, real))) => {
-            let committed = logged.committed.max(real.committed);
-            collector.add(&key, Comparison::OtherValue, Some(committed))
-        }
-        (Some((key, _)), None) => collector.add(&key, Comparison::OnlyInArchive, None),
-        (None, Some((key, real))) => {
-            collector.add(&key, Comparison::OnlyInCluster, Some(real.committed))
-        }
-        (None, None) => {}
-    }
-    Ok(true)
-}
-
-/// Reads a scan one key at a time.
-struct Cursor<'a> {
-    scan: Scan<'a, 1>,
-    entries: VecDeque<Entry<1>>,
-}
-
-impl<'a> Cursor<'a> {
-    fn new(scan: Scan<'a, 1>) -> Self {
-        Cursor {
-            scan,
-            entries: VecDeque::new(),
-        }
-    }
-
-    async fn peek(&mut self) -> Result<Option<&[u8]>, Failure> {
-        while self.entries.is_empty()
-            && let Some(entries) = self.scan.next().await?
-        {
-            self.entries = entries.into();
-        }
-        Ok(self.entries.front().map(|entry| &entry.key[..]))
-    }
 }

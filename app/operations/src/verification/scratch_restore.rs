@@ -127,17 +127,18 @@ impl ScratchRestore<'_> {
                 checks.judge(uri).map_err(AttemptError::Other)?;
                 Ok(outcome.report)
             }
-            Err(failure) => Err(match checks.failure() {
-                Some(found) => AttemptError::Other(found.at(uri)),
-                None => {
-                    let failure = failure.effect("nothing was proven").at(uri);
-                    if target.has_failed() && failure.code == code_of(Class::Permanent) {
-                        AttemptError::NotFetched(failure)
-                    } else {
-                        AttemptError::Other(failure)
-                    }
+            Err(failure) if failure.code == Code::TargetDiffers => {
+                let effect = "a restore to this point in time would fail its verification";
+                Err(AttemptError::Other(failure.effect(effect).at(uri)))
+            }
+            Err(failure) => {
+                let failure = failure.effect("nothing was proven").at(uri);
+                if target.has_failed() && failure.code == code_of(Class::Permanent) {
+                    Err(AttemptError::NotFetched(failure))
+                } else {
+                    Err(AttemptError::Other(failure))
                 }
-            }),
+            }
         }
     }
 }

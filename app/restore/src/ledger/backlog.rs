@@ -99,18 +99,6 @@ impl Backlog {
         }
     }
 
-    /// Gives up a partition that was taken here, so that it can be taken again.
-    pub async fn release(&self, partition: usize) -> Result<(), Failure> {
-        self.etcd
-            .delete(self.taken_key(partition).as_bytes())
-            .await?;
-
-        let mut state = self.state.lock();
-        state.here.remove(&partition);
-        state.free.insert(partition);
-        Ok(())
-    }
-
     /// Forgets a partition that was taken here, after it has been recorded as done.
     pub fn finish(&self, partition: usize) {
         self.state.lock().here.remove(&partition);

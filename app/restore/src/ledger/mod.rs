@@ -1,4 +1,4 @@
-//! What is left to do of a restore, in the target's PD: the same command resumes it from any machine, and helps from others.
+//! What is left to do of a restore, in the target's PD: the same command resumes it from any machine, and helps from others. Workers use it too.
 //!
 //! ```text
 //! /tikv-pitr/v1/resumable/plan            what is restored, in how many partitions (`Plan`)
@@ -23,7 +23,6 @@ use pitr_cluster::tasks::imports;
 use pitr_failure::{Code, Failure};
 use pitr_foundation::cluster::Cluster;
 use pitr_foundation::{json, time};
-use pitr_restore_worker::restore::Partition;
 use serde::{Deserialize, Serialize};
 
 use super::checks;
@@ -31,7 +30,7 @@ use super::completion::Completion;
 use super::identity::Identity;
 pub use backlog::Backlog;
 pub(super) use done::Done;
-pub(super) use pd_ledger::PdLedger;
+pub(super) use pd_ledger::{PdLedger, WorkerRole};
 
 /// What all keys begin with.
 const PREFIX: &str = "/tikv-pitr/v1/resumable/";
@@ -119,15 +118,6 @@ impl Plan {
         let place = format!("{} to {}", begun.archive, time::line(begun.restored()));
         Err(Failure::new(Code::OtherRestoreBegun, what).at(place))
     }
-}
-
-/// The restore that is not complete, and its partitions.
-pub(super) async fn unfinished(cluster: &Cluster) -> Result<(Identity, Vec<Partition>), Failure> {
-    let plan = Plan::read_unfinished(cluster)
-        .await?
-        .ok_or_else(progress::none)?;
-    let partitions = pd_ledger::read_bounds(cluster, &plan).await?;
-    Ok((plan.identity, partitions))
 }
 
 /// Marks a restore as complete, and forgets what was only needed to resume it. Others that work on it still read what each

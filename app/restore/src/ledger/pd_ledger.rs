@@ -1,7 +1,6 @@
 //! The ledger of a restore that others may resume and help with.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::OnceLock;
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -16,7 +15,7 @@ use pitr_foundation::cluster::Cluster;
 use pitr_foundation::json;
 use pitr_restore_worker::restore::{Ledger, Partition, RestoredPartition};
 use pitr_restore_worker::target::TargetError;
-use pitr_timeline::plan::RestorePlan;
+use pitr_timeline::CheckedState;
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 use uuid::Uuid;
@@ -24,10 +23,15 @@ use uuid::Uuid;
 use super::backlog::Backlog;
 use super::done::Done;
 use super::{PLAN, PREFIX, Plan, UNPROVEN, VERSION};
+use crate::checks;
 use crate::identity::Identity;
 use crate::proof::Method;
 use crate::proven_ledger::KeepsProofs;
-use crate::{Options, checks};
+use crate::workers::connection::Connection;
+use crate::workers::protocol::{FromWorker, Start};
+use pitr_proto::etcdserverpb::Compare;
+use pitr_restore_worker::restore::Versions;
+use pitr_timeline::volumes_read::VolumesRead;
 
 /// Bounds in one key; a key may have 1.5 MiB.
 const BOUNDS_PER_KEY: usize = 4000;
@@ -43,7 +47,7 @@ struct Bound {
 }
 
 /// See [`super`].
-pub struct PdLedger<'a> {
+pub(crate) struct PdLedger<'a> {
     cluster: &'a Cluster,
     identity: Identity,
     /// The records of the log that the restore reads. The partitions must add up to them.
@@ -55,7 +59,17 @@ pub struct PdLedger<'a> {
     backlog: Backlog,
     method: Method,
     state: Mutex<State>,
-    failure: OnceLock<Failure>,
+    volumes_read: &'a VolumesRead,
+    /// `None` in a command.
+    worker: Option<WorkerRole<'a>>,
+}
+
+/// A worker takes and records partitions as a command does. It reports each step, and neither begins nor finishes the restore.
+pub(crate) struct WorkerRole<'a> {
+    pub command: &'a Connection,
+    pub start: &'a Start,
+    /// Holds while the command is registered. A worker that has lost it must not write into the ledger of a later restore.
+    pub fence: Vec<Compare>,
 }
 
 #[derive(Default)]
@@ -74,24 +88,43 @@ struct State {
 }
 
 impl<'a> PdLedger<'a> {
-    pub fn new(cluster: &'a Cluster, plan: &RestorePlan, options: &Options, lease: i64) -> Self {
+    pub fn new(
+        cluster: &'a Cluster,
+        plan: &'a CheckedState,
+        versions: Versions,
+        method: Method,
+        lease: i64,
+    ) -> Self {
         let (write, default) = (&plan.slices.write, &plan.slices.default);
         PdLedger {
             cluster,
-            identity: Identity::of(plan, options.versions),
+            identity: Identity::of(plan, versions),
             planned_records: write.records.saturating_add(default.records),
             ranges: plan.target_ranges(),
             lease,
             backlog: Backlog::new(cluster.etcd.clone(), lease),
-            method: options.verification,
+            method,
             state: Mutex::default(),
-            failure: OnceLock::new(),
+            volumes_read: plan.volumes(),
+            worker: None,
         }
     }
 
-    /// Why the restore ended, if this did it.
-    pub fn failure(&self) -> Option<Failure> {
-        self.failure.get().cloned()
+    pub fn for_worker(mut self, role: WorkerRole<'a>) -> Self {
+        self.worker = Some(role);
+        self
+    }
+
+    async fn report(&self, message: FromWorker) {
+        if let Some(worker) = &self.worker {
+            worker.command.send(message).await;
+        }
+    }
+
+    /// Adds the fence of a worker to a condition.
+    fn conditions(&self, condition: Compare) -> Vec<Compare> {
+        let fence = self.worker.iter().flat_map(|worker| worker.fence.clone());
+        fence.chain([condition]).collect()
     }
 
     /// Whether this process did not do everything.
@@ -140,6 +173,9 @@ impl<'a> PdLedger<'a> {
                 self.state.lock().has_joined = true;
                 self.set_partitions(plan.partitions);
                 return read_bounds(self.cluster, plan).await;
+            }
+            if self.worker.is_some() {
+                return Err(super::progress::none());
             }
             let is_empty = checks::empty(self.cluster, &self.ranges).await;
             // Others may have begun the same restore meanwhile, and written already.
@@ -207,38 +243,22 @@ impl<'a> PdLedger<'a> {
         Ok(is_written)
     }
 
-    /// Takes partitions without waiting for other processes. See [`Backlog::take`].
-    pub async fn take_now(
-        &self,
-        most: impl Fn(usize) -> usize,
-    ) -> Result<(Vec<usize>, usize), TargetError> {
-        self.or_stop(self.take_free(most).await)
-    }
-
-    /// Gives up partitions that were taken here, so that they can be taken again.
-    pub async fn release(&self, partitions: &[usize]) -> Result<(), TargetError> {
-        for partition in partitions {
-            self.or_stop(self.backlog.release(*partition).await)?;
-        }
-        Ok(())
-    }
-
     async fn next(&self, most: usize) -> Result<Vec<usize>, Failure> {
+        let limit = self.worker.as_ref().map(|worker| worker.start.max_taken);
+        let most = limit.map_or(most, |limit| limit.min(most));
+        let mut is_waiting = false;
         loop {
-            let (taken, remaining) = self.take_free(|_| most).await?;
+            self.confirm().await?;
+            let (taken, remaining) = self.backlog.take(|_| most).await?;
+            if !taken.is_empty() || !is_waiting {
+                self.report(FromWorker::Took(taken.clone())).await;
+            }
             if !taken.is_empty() || remaining == 0 {
                 return Ok(taken);
             }
+            is_waiting = true;
             sleep(HELPERS_CHECKED_EVERY).await;
         }
-    }
-
-    async fn take_free(
-        &self,
-        most: impl Fn(usize) -> usize,
-    ) -> Result<(Vec<usize>, usize), Failure> {
-        self.confirm().await?;
-        self.backlog.take(most).await
     }
 
     /// Fails if somebody has aborted the restore.
@@ -256,6 +276,10 @@ impl<'a> PdLedger<'a> {
         let number = partition.partition;
         // Whoever resumes the restore looks for what is done only.
         let is_unproven = self.state.lock().unproven.contains(&number);
+        if is_unproven && self.worker.is_some() {
+            let what = "the target differs from the restored data, or cannot be read";
+            return Err(Failure::new(Code::TargetDiffers, what));
+        }
         let key = if is_unproven {
             format!("{PREFIX}{UNPROVEN}{number:06}")
         } else {
@@ -269,12 +293,22 @@ impl<'a> PdLedger<'a> {
             op::put(key, json::encode(&done)),
             op::delete(self.backlog.taken_key(number)),
         ];
-        let exists = vec![compare::exists(PLAN)];
-        self.cluster.etcd.txn(exists, operations).await?;
+        let conditions = self.conditions(compare::exists(PLAN));
+        let outcome = self.cluster.etcd.txn(conditions, operations).await?;
         self.confirm().await?;
+        if !outcome.succeeded {
+            let what = "the command is no longer registered for the restore";
+            return Err(Failure::new(Code::ImportRunning, what));
+        }
         if !is_unproven {
             self.backlog.finish(number);
         }
+        let proven = FromWorker::Proven {
+            partition: number,
+            done: Box::new(done),
+            has_r_keys: self.volumes_read.has_r_keys(),
+        };
+        self.report(proven).await;
         Ok(())
     }
 
@@ -297,8 +331,16 @@ impl<'a> PdLedger<'a> {
     /// The partitions that are done. Those that were read before the log was compacted or repaired are reopened: their records
     /// would not add up with those of the others.
     async fn reusable(&self) -> Result<Vec<RestoredPartition>, Failure> {
+        let assigned = self.worker.as_ref().map(|worker| &worker.start.verifies);
+        if assigned.is_some_and(Vec::is_empty) {
+            return Ok(Vec::new());
+        }
+        let mut found = self.read("done/").await?;
+        if let Some(assigned) = assigned {
+            found.retain(|(partition, _)| assigned.binary_search(&partition.partition).is_ok());
+        }
         let mut reusable = Vec::new();
-        for (partition, done) in self.read("done/").await? {
+        for (partition, done) in found {
             if done.planned_records == Some(self.planned_records) {
                 self.state.lock().verified_again.insert(partition.partition);
                 reusable.push(partition);
@@ -321,8 +363,12 @@ impl<'a> PdLedger<'a> {
         let same = compare::unchanged(PLAN, self.plan_revision().await?);
         let forget = op::delete(self.backlog.done_key(partition));
         if Plan::read_unfinished(self.cluster).await?.is_some()
-            && etcd.txn(vec![same], vec![forget]).await?.succeeded
+            && etcd
+                .txn(self.conditions(same), vec![forget])
+                .await?
+                .succeeded
         {
+            self.report(FromWorker::Reopened(partition)).await;
             return Ok(());
         }
         self.confirm().await?;
@@ -351,44 +397,49 @@ impl<'a> PdLedger<'a> {
         }
         Ok(all.into_values().collect())
     }
-
-    /// Records a failure as the reason why the restore ends.
-    fn or_stop<T>(&self, result: Result<T, Failure>) -> Result<T, TargetError> {
-        result.map_err(|failure| {
-            let error = target_error(&failure);
-            let _ = self.failure.set(failure);
-            error
-        })
-    }
 }
 
 #[async_trait]
 impl Ledger for PdLedger<'_> {
     async fn begin(&self, proposed: Vec<Partition>) -> Result<Vec<Partition>, TargetError> {
-        self.or_stop(self.agree(proposed).await)
+        self.agree(proposed)
+            .await
+            .map_err(|failure| target_error(&failure))
     }
 
     async fn take(&self, most: usize) -> Result<Vec<usize>, TargetError> {
-        self.or_stop(self.next(most).await)
+        self.next(most)
+            .await
+            .map_err(|failure| target_error(&failure))
     }
 
     async fn written(&self, partition: RestoredPartition) -> Result<(), TargetError> {
-        self.or_stop(self.note(&partition).await)
+        self.note(&partition)
+            .await
+            .map_err(|failure| target_error(&failure))
     }
 
     async fn restored(&self) -> Result<Vec<RestoredPartition>, TargetError> {
-        self.or_stop(self.all().await)
+        self.all().await.map_err(|failure| target_error(&failure))
+    }
+
+    fn is_partial(&self) -> bool {
+        self.worker.is_some()
     }
 }
 
 #[async_trait]
 impl KeepsProofs for PdLedger<'_> {
     async fn done_before(&self) -> Result<Vec<RestoredPartition>, TargetError> {
-        self.or_stop(self.reusable().await)
+        self.reusable()
+            .await
+            .map_err(|failure| target_error(&failure))
     }
 
     async fn reopen(&self, partition: usize) -> Result<(), TargetError> {
-        self.or_stop(self.forget_done(partition).await)
+        self.forget_done(partition)
+            .await
+            .map_err(|failure| target_error(&failure))
     }
 
     fn is_unproven(&self, partition: usize) {
@@ -400,7 +451,7 @@ impl KeepsProofs for PdLedger<'_> {
     }
 }
 
-pub(super) async fn read_bounds(cluster: &Cluster, plan: &Plan) -> Result<Vec<Partition>, Failure> {
+async fn read_bounds(cluster: &Cluster, plan: &Plan) -> Result<Vec<Partition>, Failure> {
     let prefix = format!("{PREFIX}bounds/{}/", plan.bounds);
     let (found, _) = cluster.etcd.get_prefix(prefix.as_bytes()).await?;
     let mut partitions = Vec::with_capacity(plan.partitions);

@@ -135,7 +135,7 @@ pub async fn abort(cluster: &Cluster) -> Result<RestoreProgress, Failure> {
     })
 }
 
-pub(super) fn none() -> Failure {
+pub(crate) fn none() -> Failure {
     Failure::new(
         Code::NoUnfinishedRestore,
         "no restore into this cluster is running or interrupted",

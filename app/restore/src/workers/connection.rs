@@ -3,19 +3,32 @@
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use pitr_failure::{Code, Failure};
-use tokio::sync::{Mutex, mpsc, watch};
+use tokio::sync::{OnceCell, mpsc, watch};
 
-use super::protocol::{FromWorker, Step};
+use super::protocol::FromWorker;
 
-pub(super) struct Connection {
-    pub sender: mpsc::Sender<FromWorker>,
-    pub partitions: Mutex<mpsc::Receiver<Vec<usize>>>,
-    pub allowed: watch::Sender<Option<Step>>,
+pub(crate) struct Connection {
+    sender: mpsc::Sender<FromWorker>,
+    may_write: watch::Sender<bool>,
+    asked: OnceCell<()>,
     /// Whether the worker is known to read the same data as the command.
-    pub has_joined: AtomicBool,
+    has_joined: AtomicBool,
 }
 
 impl Connection {
+    pub fn new(sender: mpsc::Sender<FromWorker>) -> Self {
+        Connection {
+            sender,
+            may_write: watch::Sender::new(false),
+            asked: OnceCell::new(),
+            has_joined: AtomicBool::new(false),
+        }
+    }
+
+    pub fn note_joined(&self) {
+        self.has_joined.store(true, Relaxed);
+    }
+
     pub async fn send(&self, message: FromWorker) {
         // If the connection is closed, the listener ends the session.
         let _ = self.sender.send(message).await;
@@ -42,10 +55,15 @@ impl Connection {
         .await;
     }
 
-    pub async fn ask(&self, step: Step) {
-        self.send(FromWorker::Ask(step)).await;
-        let mut allowed = self.allowed.subscribe();
+    /// Waits until the command allows the first write.
+    pub async fn wait_for_permission(&self) {
+        let ask = || self.send(FromWorker::Ready);
+        self.asked.get_or_init(ask).await;
         // The sender is a field of `self`, so this cannot fail.
-        let _ = allowed.wait_for(|allowed| *allowed >= Some(step)).await;
+        let _ = self.may_write.subscribe().wait_for(|may| *may).await;
+    }
+
+    pub fn allow_writing(&self) {
+        self.may_write.send_replace(true);
     }
 }

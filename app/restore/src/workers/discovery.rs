@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::time::Duration;
 
-use pitr_cluster::etcd::{EtcdError, Lease, op};
+use pitr_cluster::etcd::{EtcdError, Lease, LeasedKey};
 use pitr_foundation::cluster::Cluster;
 use tokio::time::sleep;
 
@@ -24,17 +24,10 @@ pub async fn announce(cluster: Cluster, store_id: u64, address: String) -> Infal
 
 /// Returns when the lease has expired.
 async fn publish(cluster: &Cluster, store_id: u64, address: &str) -> Result<(), EtcdError> {
-    let mut lease = Lease::grant(cluster.etcd.clone(), LEASE_TTL).await?;
-    let put = op::put_leased(
-        format!("{WORKERS}{store_id}"),
-        address.to_owned(),
-        lease.id(),
-    );
-    cluster.etcd.txn(Vec::new(), vec![put]).await?;
+    let lease = Lease::grant(cluster.etcd.clone(), LEASE_TTL).await?;
+    let key = LeasedKey::put(lease, format!("{WORKERS}{store_id}"), address.to_owned()).await?;
     tracing::info!(address, "the restore worker is announced in PD");
-    while lease.renew().await? {
-        sleep(RENEW_INTERVAL).await;
-    }
+    key.hold(RENEW_INTERVAL).await;
     Ok(())
 }
 

@@ -1,37 +1,37 @@
-//! The command's part: hands the partitions of the ledger to workers, and takes back those of a worker that fails.
+//! The command's part: starts the workers, follows their progress, and frees the partitions of one that fails.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-use async_trait::async_trait;
 use futures::StreamExt;
 use futures::future::select_all;
 use futures::stream::BoxStream;
-use pitr_failure::Failure;
-use pitr_format::Class;
-use pitr_restore_worker::restore::{Ledger, Outcome, Partition, RestoredPartition};
+use pitr_archive::scratch::Scratch;
+use pitr_failure::{Code, Failure};
+use pitr_restore_worker::reader::PartitionVisitor;
+use pitr_restore_worker::restore::Partition;
 use pitr_restore_worker::target::{Target, TargetError};
 use pitr_restore_worker::{Progress, RestoreOptions};
 use pitr_timeline::{CheckedState, Writing};
-use tokio::sync::{Mutex, mpsc};
+use tokio::sync::mpsc;
 
-use super::protocol::{self, CONCURRENT_VERIFICATIONS, FromWorker, Start, Step, ToWorker};
-use super::suspects::Suspects;
+use super::protocol::{self, FromWorker, LEASE_TTL, Start, ToWorker};
 use super::{WorkerProgress, WorkerReport, discovery};
 use crate::Options;
-use crate::ledger::{Done, PdLedger};
-use crate::proven_ledger::{KeepsProofs, ProvenLedger};
+use crate::proven_ledger::ProvenLedger;
 use crate::registration::Registration;
 use crate::target::ClusterTarget;
 
-/// The restore that is spread.
+/// The restore that workers help with.
 #[derive(Clone, Copy)]
 pub(crate) struct Restore<'a> {
     pub plan: &'a CheckedState,
-    pub shared: &'a PdLedger<'a>,
-    /// The same ledger, for what the command restores itself.
-    pub own: &'a ProvenLedger<'a>,
+    pub options: &'a Options,
+    pub registration: &'a Registration,
+    pub writing: Writing<'a>,
+    pub engine: &'a RestoreOptions,
+    pub ledger: &'a ProvenLedger<'a>,
     pub target: &'a ClusterTarget<'a>,
     /// The current rate limit.
     pub rate: &'a AtomicU64,
@@ -39,184 +39,175 @@ pub(crate) struct Restore<'a> {
     pub workers: &'a WorkerProgress,
 }
 
-/// A ledger that leaves to the command's own engine only what no worker can do.
-pub(crate) struct SpreadLedger<'a> {
-    restore: Restore<'a>,
-    dispatcher: Mutex<Dispatcher<'a>>,
-}
-
-impl<'a> SpreadLedger<'a> {
-    /// `None` if the target has no workers, or if this restore cannot use them.
-    pub async fn find(
-        restore: Restore<'a>,
-        options: &Options,
-        registration: &Registration,
-        region_bytes: Option<u64>,
-    ) -> Result<Option<Self>, Failure> {
-        let (plan, cluster) = (restore.plan, restore.own.cluster);
-        let is_possible = plan.log.is_some() && plan.volume.is_none() && options.staging.is_none();
-        let (Some(workers), true) = (&options.workers, is_possible) else {
-            return Ok(None);
-        };
-        let addresses = discovery::addresses(cluster).await?;
-        if addresses.is_empty() {
-            return Ok(None);
-        }
-        let stores_fetch = match &plan.base {
-            Some(snapshot) => restore.target.can_fetch(snapshot).await,
-            None => false,
-        };
-        let (backend, snapshot_cipher) = workers.archive.encode();
-        let start = Start {
-            registration: registration.name().to_owned(),
-            backend,
-            stores_fetch,
-            snapshot_cipher: snapshot_cipher.filter(|_| stores_fetch),
-            fingerprint: protocol::fingerprint(plan),
-            accept_gaps: workers.accept_gaps,
-            accept_destroyed: workers.accept_destroyed,
-            keep_counters: options.keep_counters,
-            verification: options.verification,
-            region_bytes,
-            rate_limit: options.rate_limit,
-        };
-        let mut dispatcher = Dispatcher {
-            restore,
-            start,
-            links: BTreeMap::new(),
-            rate_share: Arc::default(),
-            partitions: Vec::new(),
-            unverified: Vec::new(),
-            unassigned: None,
-            is_prepared: false,
-            suspects: Vec::new(),
-        };
-        for address in addresses {
-            dispatcher.add(address);
-        }
-        Ok(Some(SpreadLedger {
-            restore,
-            dispatcher: Mutex::new(dispatcher),
-        }))
+/// Lets the workers of the target restore as much as they can. Returns at once if it has none, or if this restore cannot use them.
+pub(crate) async fn delegate(restore: Restore<'_>) -> Result<(), Failure> {
+    let Restore { plan, options, .. } = restore;
+    let is_possible = plan.log.is_some() && plan.volume.is_none() && options.staging.is_none();
+    if options.workers.is_none() || !is_possible {
+        return Ok(());
+    }
+    let addresses = discovery::addresses(restore.ledger.cluster).await?;
+    if addresses.is_empty() {
+        return Ok(());
     }
 
-    /// Runs the restore, with the result that [`CheckedState::write_to`] has without workers.
-    pub async fn write(
-        &self,
-        writing: Writing<'_>,
-        options: impl Fn() -> RestoreOptions,
-        progress: &Arc<Progress>,
-    ) -> Result<Outcome, Failure> {
-        let Restore { plan, target, .. } = self.restore;
-        let writing = Writing {
-            ledger: Some(self),
-            ..writing
-        };
-        loop {
-            let result = plan
-                .write_to(target, writing, options(), progress.clone())
-                .await;
-            let mut dispatcher = self.dispatcher.lock().await;
-            if dispatcher.suspects.is_empty() {
-                return result;
-            }
-            let suspects = Suspects {
-                all: dispatcher.partitions.clone(),
-                unread: std::mem::take(&mut dispatcher.suspects).into(),
-            };
-            suspects.check(plan, writing, options()).await?;
+    let working = async {
+        let mut dispatcher = Dispatcher::start(restore, addresses).await?;
+        dispatcher.run().await?;
+        Ok((dispatcher.partitions, dispatcher.suspects))
+    };
+    let ended = working.await.map_err(|error: TargetError| error.into());
+    let (partitions, suspects) = plan.conclude(ended, true, restore.progress).await?;
+    match read_suspects(restore, partitions, suspects).await {
+        Err(failure) if matches!(failure.code, Code::ArchiveDamaged | Code::VolumeReplaced) => {
+            Err(failure)
         }
+        // The worker may have read another copy of the archive.
+        _ => Ok(()),
     }
 }
 
-#[async_trait]
-impl Ledger for SpreadLedger<'_> {
-    async fn begin(&self, proposed: Vec<Partition>) -> Result<Vec<Partition>, TargetError> {
-        let mut dispatcher = self.dispatcher.lock().await;
-        if !dispatcher.partitions.is_empty() {
-            return Ok(dispatcher.partitions.clone());
-        }
-        let (partitions, done) = self.restore.own.open(proposed).await?;
-        dispatcher.partitions.clone_from(&partitions);
-        let unverified = dispatcher.verify(done).await?;
-        self.restore.own.read_back(&partitions, unverified).await?;
-        Ok(partitions)
+/// Reads the partitions in which a worker has found a problem, so that the command fails before it writes any other.
+async fn read_suspects(
+    restore: Restore<'_>,
+    partitions: Vec<Partition>,
+    suspects: BTreeSet<usize>,
+) -> Result<(), Failure> {
+    if suspects.is_empty() {
+        return Ok(());
     }
-
-    async fn take(&self, most: usize) -> Result<Vec<usize>, TargetError> {
-        self.dispatcher.lock().await.restore().await?;
-        self.restore.own.take(most).await
+    let Restore { plan, engine, .. } = restore;
+    let progress = Arc::default();
+    let scratch = Scratch::open(&engine.temp_dir, plan.env.random.as_ref())
+        .map_err(|error| Failure::of_path(Code::BadTempDir, &engine.temp_dir, error))?;
+    let defaults = Default::default();
+    let driver = plan.restore(restore.writing, engine, &defaults);
+    let index = driver.index_of(partitions, engine, scratch.path()).await;
+    let index = plan.conclude(index, false, &progress).await?;
+    let source = plan.partition_source(&index, restore.writing.versions, engine, &progress)?;
+    let ignore: PartitionVisitor = Arc::new(|_| Ok(()));
+    for partition in suspects {
+        let read = source.read(partition, &ignore).await;
+        plan.conclude(read, false, &progress).await?;
     }
-
-    async fn written(&self, partition: RestoredPartition) -> Result<(), TargetError> {
-        self.restore.own.written(partition).await
-    }
-
-    async fn restored(&self) -> Result<Vec<RestoredPartition>, TargetError> {
-        self.restore.own.restored().await
-    }
+    Ok(())
 }
 
 /// The connection to one worker, which stops when this is dropped.
 struct Link {
     sender: mpsc::Sender<ToWorker>,
     inbound: BoxStream<'static, Result<FromWorker, String>>,
+    start: Start,
     phase: Phase,
-    /// How many more partitions it has asked for.
-    wanted: usize,
     restoring: BTreeSet<usize>,
-    verifying: BTreeMap<usize, RestoredPartition>,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 enum Phase {
-    Planning,
+    /// It plans the restore, and reads back the partitions of an earlier run.
+    Starting,
     Reading,
-    /// It has read its first partitions, and waits for [`Step::Prepare`].
-    Waiting,
-    /// The stores check those files of its first partitions that it has not read.
-    Prefetching,
-    /// It waits for [`Step::Ingest`].
+    /// It waits for [`ToWorker::MayWrite`].
     Ready,
     Writing,
 }
 
 impl Link {
     fn send(&self, message: ToWorker) {
-        // The queue has room for all outstanding messages, and `inbound` reports a closed connection.
+        // The queue has room for both messages of a call, and `inbound` reports a closed connection.
         let _ = self.sender.try_send(message);
     }
 }
 
 struct Dispatcher<'a> {
     restore: Restore<'a>,
-    start: Start,
     /// The remaining workers, by their position in [`WorkerProgress`].
     links: BTreeMap<usize, Link>,
     rate_share: Arc<AtomicU64>,
     partitions: Vec<Partition>,
-    /// Partitions of an earlier run that nobody reads back yet.
-    unverified: Vec<RestoredPartition>,
-    /// How many partitions are neither done nor with these workers; `None` if the ledger has to be asked.
-    unassigned: Option<usize>,
-    is_prepared: bool,
+    /// The partitions that are not known to be done.
+    open: BTreeSet<usize>,
     /// The partitions of a worker that found a problem with the data before anything was written.
-    suspects: Vec<usize>,
+    suspects: BTreeSet<usize>,
 }
 
-impl Dispatcher<'_> {
-    fn add(&mut self, address: String) {
+impl<'a> Dispatcher<'a> {
+    /// Records the partitions in PD, prepares their regions, and calls the workers.
+    async fn start(restore: Restore<'a>, addresses: BTreeSet<String>) -> Result<Self, TargetError> {
+        let Restore { plan, ledger, .. } = restore;
+        let defaults = Default::default();
+        let driver = plan.restore(restore.writing, restore.engine, &defaults);
+        restore.progress.begin(driver.plain_bytes());
+        let proposed = driver.proposed_partitions(restore.engine).await;
+        let partitions = ledger.open(proposed).await?;
+        restore.progress.divide(&partitions);
+
+        let done = ledger.unverified();
+        let mut dispatcher = Dispatcher {
+            restore,
+            links: BTreeMap::new(),
+            rate_share: Arc::default(),
+            open: (0..partitions.len())
+                .filter(|it| !done.contains(it))
+                .collect(),
+            partitions,
+            suspects: BTreeSet::new(),
+        };
+        let starts = (0..dispatcher.partitions.len())
+            .flat_map(|partition| ledger.ranges_of(&dispatcher.partitions, partition))
+            .map(|range| range.start);
+        let starts = Vec::from_iter(starts);
+        if !dispatcher.open.is_empty() {
+            restore.target.prepare(&starts).await?;
+        }
+
+        let count = addresses.len();
+        if let Some(mut start) = dispatcher.common_start(count).await {
+            for (position, address) in addresses.into_iter().enumerate() {
+                start.verifies = done.iter().copied().skip(position).step_by(count).collect();
+                dispatcher.call(address, start.clone());
+            }
+        }
+        Ok(dispatcher)
+    }
+
+    async fn common_start(&self, workers: usize) -> Option<Start> {
+        let Restore { plan, options, .. } = self.restore;
+        let source = options.workers.as_ref()?;
+        let stores_fetch = match &plan.base {
+            Some(snapshot) => self.restore.target.can_fetch(snapshot).await,
+            None => false,
+        };
+        let (backend, snapshot_cipher) = source.archive.encode();
+        Some(Start {
+            registration: self.restore.registration.name().to_owned(),
+            backend,
+            stores_fetch,
+            snapshot_cipher: snapshot_cipher.filter(|_| stores_fetch),
+            fingerprint: protocol::fingerprint(plan),
+            accept_gaps: source.accept_gaps,
+            accept_destroyed: source.accept_destroyed,
+            verification: options.verification,
+            region_bytes: self.restore.writing.region_bytes,
+            rate_limit: options.rate_limit,
+            lease: 0,
+            max_taken: self.open.len().div_ceil(workers).max(1),
+            verifies: Vec::new(),
+        })
+    }
+
+    fn call(&mut self, address: String, start: Start) {
         let share = self.rate_share.clone();
         let (sender, outbound) = protocol::outbound(move || ToWorker::Heartbeat {
             rate: share.load(Relaxed),
         });
+        let security = self.restore.ledger.cluster.pd.security();
         let link = Link {
             sender,
-            inbound: protocol::call(self.restore.own.cluster.pd.security(), &address, outbound),
-            phase: Phase::Planning,
-            wanted: 0,
+            inbound: protocol::call(security, &address, outbound),
+            start,
+            phase: Phase::Starting,
             restoring: BTreeSet::new(),
-            verifying: BTreeMap::new(),
         };
         let mut reports = self.restore.workers.0.lock();
         self.links.insert(reports.len(), link);
@@ -226,110 +217,34 @@ impl Dispatcher<'_> {
         });
     }
 
-    /// Has the workers read back the partitions of an earlier run. Returns those for which no worker was left.
-    async fn verify(
-        &mut self,
-        done: Vec<RestoredPartition>,
-    ) -> Result<Vec<RestoredPartition>, TargetError> {
-        self.unverified = done;
-        loop {
-            for link in self.links.values_mut() {
-                while link.phase > Phase::Planning
-                    && link.verifying.len() < CONCURRENT_VERIFICATIONS
-                    && let Some(done) = self.unverified.pop()
-                {
-                    link.send(ToWorker::Verify(
-                        done.partition,
-                        Box::new(Done::of(&done, None)),
-                    ));
-                    link.verifying.insert(done.partition, done);
-                }
-            }
-            let is_idle = self.links.values().all(|link| link.verifying.is_empty());
-            if self.links.is_empty() || (is_idle && self.unverified.is_empty()) {
-                return Ok(std::mem::take(&mut self.unverified));
-            }
-            self.handle_next().await?;
-        }
-    }
-
     /// Returns when all partitions are done, or no worker is left.
-    async fn restore(&mut self) -> Result<(), TargetError> {
+    async fn run(&mut self) -> Result<(), TargetError> {
+        let is_verifying = |link: &Link| !link.start.verifies.is_empty();
         while !self.links.is_empty() {
-            self.assign().await?;
-            self.allow_writing().await?;
-            if self.unassigned == Some(0) && self.assigned() == 0 {
-                self.links.clear();
-            } else {
-                self.handle_next().await?;
-            }
-        }
-        if !self.suspects.is_empty() {
-            // Ends the engine, whose memory `SpreadLedger::write` needs to read them.
-            return Err(TargetError::new(
-                Class::Permanent,
-                "a worker has found a problem with the data",
-            ));
-        }
-        Ok(())
-    }
-
-    fn assigned(&self) -> usize {
-        self.links.values().map(|link| link.restoring.len()).sum()
-    }
-
-    async fn assign(&mut self) -> Result<(), TargetError> {
-        let (workers, mut assigned) = (self.links.len(), self.assigned());
-        for link in self.links.values_mut() {
-            let wanted = link.wanted;
-            if wanted == 0 || self.unassigned == Some(0) {
-                continue;
-            }
-            // Otherwise the first worker would take all of a small restore.
-            let share = move |free: usize| wanted.min((free + assigned).div_ceil(workers));
-            let (taken, unassigned) = self.restore.shared.take_now(share).await?;
-            self.unassigned = Some(unassigned);
-            if taken.is_empty() {
+            if self.open.is_empty() && !self.links.values().any(is_verifying) {
                 break;
             }
-            assigned += taken.len();
-            link.wanted = 0;
-            link.restoring.extend(&taken);
-            self.restore.progress.assign(&taken);
-            link.send(ToWorker::Partitions(taken));
+            self.allow_writing().await?;
+            let (worker, message) = self.receive().await;
+            match message {
+                Ok(message) => self.handle(worker, message).await,
+                Err(reason) => self.fail(worker, &reason, false).await,
+            }
         }
+        self.dismiss_all().await;
         Ok(())
     }
 
     /// Nobody writes before all have read what fits into their memory. As in a single process, damage or a replaced volume in that
     /// part then leaves the target empty.
     async fn allow_writing(&mut self) -> Result<(), TargetError> {
-        if !self.is_prepared {
-            let is_reading = |link: &Link| match link.phase {
-                Phase::Planning => self.unassigned != Some(0),
-                Phase::Reading => !link.restoring.is_empty(),
-                Phase::Waiting | Phase::Prefetching | Phase::Ready | Phase::Writing => false,
-            };
-            if self.assigned() == 0 || self.links.values().any(is_reading) {
-                return Ok(());
-            }
-            let mut starts = Vec::new();
-            for partition in 0..self.partitions.len() {
-                let ranges = self.restore.own.ranges_of(&self.partitions, partition);
-                starts.extend(ranges.into_iter().map(|range| range.start));
-            }
-            self.restore.target.prepare(&starts).await?;
-            self.is_prepared = true;
-        }
-        for link in self.links.values_mut() {
-            if link.phase == Phase::Waiting {
-                link.phase = Phase::Prefetching;
-                link.send(ToWorker::Allow(Step::Prepare));
-            }
-        }
-        let is_prefetching =
-            |link: &Link| link.phase == Phase::Prefetching && !link.restoring.is_empty();
-        if !self.restore.progress.target_touched() && self.links.values().any(is_prefetching) {
+        let taken: usize = self.links.values().map(|link| link.restoring.len()).sum();
+        let is_reading = |link: &Link| match link.phase {
+            Phase::Starting => taken < self.open.len(),
+            Phase::Reading => !link.restoring.is_empty(),
+            Phase::Ready | Phase::Writing => false,
+        };
+        if !self.restore.progress.target_touched() && self.links.values().any(is_reading) {
             return Ok(());
         }
         for link in self.links.values_mut() {
@@ -337,132 +252,111 @@ impl Dispatcher<'_> {
                 self.restore.progress.begin_remote_writes();
                 self.restore.target.may_write().await?;
                 link.phase = Phase::Writing;
-                link.send(ToWorker::Allow(Step::Ingest));
+                link.send(ToWorker::MayWrite);
             }
         }
         Ok(())
     }
 
     /// Waits for a message from any worker. There must be one.
-    async fn handle_next(&mut self) -> Result<(), TargetError> {
+    async fn receive(&mut self) -> (usize, Result<FromWorker, String>) {
         // Each worker sends to every store.
-        let share = self
-            .restore
-            .rate
-            .load(Relaxed)
-            .div_ceil(self.links.len() as u64);
+        let rate = self.restore.rate.load(Relaxed);
+        let share = rate.div_ceil(self.links.len() as u64);
         self.rate_share.store(share, Relaxed);
-        let mut receiving = Vec::new();
-        for (worker, link) in &mut self.links {
-            receiving.push(Box::pin(
-                async move { (*worker, link.inbound.next().await) },
-            ));
-        }
-        let (worker, message) = select_all(receiving).await.0;
-        match message {
-            Some(Ok(message)) => self.handle(worker, message).await,
-            Some(Err(reason)) => self.fail(worker, &reason, false).await,
-            None => self.fail(worker, "the connection was closed", false).await,
-        }
+        let workers: Vec<_> = self.links.keys().copied().collect();
+        let receiving = self.links.values_mut().map(|link| link.inbound.next());
+        let (message, position, _) = select_all(receiving).await;
+        let closed = || Err("the connection was closed".to_owned());
+        (workers[position], message.unwrap_or_else(closed))
     }
 
-    async fn handle(&mut self, worker: usize, message: FromWorker) -> Result<(), TargetError> {
-        let restore = self.restore;
+    async fn handle(&mut self, worker: usize, message: FromWorker) {
+        let Restore {
+            ledger, progress, ..
+        } = self.restore;
         let Some(link) = self.links.get_mut(&worker) else {
-            return Ok(());
+            return;
         };
         match message {
             FromWorker::Hello { cluster_id } => {
-                if cluster_id != restore.own.cluster.pd.cluster_id() {
+                if cluster_id != ledger.cluster.pd.cluster_id() {
                     return self
                         .fail(worker, "it belongs to another cluster", false)
                         .await;
                 }
-                link.send(ToWorker::Start(Box::new(self.start.clone())));
-            }
-            FromWorker::Heartbeat { stalls } => {
-                for (subject, warning) in stalls {
-                    if restore
-                        .own
-                        .stalls
-                        .is_only_of_worker(restore.own.cluster, &subject)
-                        .await
-                    {
-                        let reason =
-                            format!("{subject} from there; check the network and the firewall");
-                        return self.fail(worker, &reason, false).await;
-                    }
-                    restore.own.stalls.warn_once(subject, warning);
+                match ledger.cluster.etcd.grant_lease(LEASE_TTL).await {
+                    Ok(lease) => link.start.lease = lease,
+                    Err(error) => return self.fail(worker, &error.to_string(), false).await,
                 }
+                link.send(ToWorker::Start(Box::new(link.start.clone())));
             }
-            FromWorker::Take(wanted) => {
-                link.phase = link.phase.max(Phase::Reading);
-                link.wanted = wanted;
+            FromWorker::Heartbeat { stalls } => self.report_stalls(worker, stalls).await,
+            FromWorker::Reopened(partition) => {
+                ledger.note_reopened(partition);
+                self.open.insert(partition);
             }
-            FromWorker::Ask(Step::Prepare) => link.phase = Phase::Waiting,
-            FromWorker::Ask(Step::Ingest) => link.phase = Phase::Ready,
+            FromWorker::Took(partitions) => {
+                if link.phase == Phase::Starting {
+                    link.phase = Phase::Reading;
+                    ledger.note_verified(&std::mem::take(&mut link.start.verifies));
+                }
+                progress.assign(&partitions);
+                link.restoring.extend(partitions);
+            }
+            FromWorker::Ready => link.phase = Phase::Ready,
             FromWorker::Proven {
                 partition,
                 done,
                 has_r_keys,
             } => {
-                let (Some(restored), Some(volumes), true) = (
-                    done.partition(partition),
-                    &done.volumes,
-                    link.restoring.contains(&partition),
-                ) else {
-                    return self.fail(worker, "it sent an invalid result", false).await;
-                };
                 link.restoring.remove(&partition);
+                self.open.remove(&partition);
                 if has_r_keys {
-                    restore.plan.volumes().note_r_key();
+                    self.restore.plan.volumes().note_r_key();
                 }
-                restore.progress.add_remote(&restored.report);
-                restore.progress.complete(partition);
-                if let Some(report) = restore.workers.0.lock().get_mut(worker) {
-                    report.partitions += 1;
-                    report.bytes_written += restored.report.written_bytes;
-                }
-                restore.shared.set_volumes(partition, volumes);
-                restore.shared.written(restored).await?;
-            }
-            FromWorker::Verified {
-                partition,
-                is_intact,
-            } => {
-                if link.verifying.remove(&partition).is_some() && !is_intact {
-                    restore.own.restore_again(partition).await?;
+                let report = done.partition(partition).unwrap_or_default().report;
+                progress.add_remote(&report);
+                progress.complete(partition);
+                if let Some(total) = self.restore.workers.0.lock().get_mut(worker) {
+                    total.partitions += 1;
+                    total.bytes_written += report.written_bytes;
                 }
             }
+            FromWorker::Finished => self.dismiss(worker).await,
             FromWorker::Failed {
                 reason,
                 is_about_data,
-            } => {
-                if is_about_data && !restore.progress.target_touched() {
-                    self.suspects.extend(&link.restoring);
-                }
-                return self.fail(worker, &reason, is_about_data).await;
-            }
+            } => self.fail(worker, &reason, is_about_data).await,
         }
-        Ok(())
     }
 
-    /// Takes back the work of a worker. After a problem with the data, that of all: the command will find it too, and report it.
-    async fn fail(
-        &mut self,
-        worker: usize,
-        reason: &str,
-        is_about_data: bool,
-    ) -> Result<(), TargetError> {
-        let mut released = Vec::new();
-        self.links.retain(|other, link| {
-            let remains = *other != worker && !is_about_data;
-            if !remains {
-                released.extend(&link.restoring);
-                self.unverified.extend(link.verifying.values().cloned());
+    async fn report_stalls(&mut self, worker: usize, stalls: BTreeMap<String, String>) {
+        let ledger = self.restore.ledger;
+        for (subject, warning) in stalls {
+            if ledger
+                .stalls
+                .is_only_of_worker(ledger.cluster, &subject)
+                .await
+            {
+                let reason = format!("{subject} from there; check the network and the firewall");
+                return self.fail(worker, &reason, false).await;
             }
-            remains
-        });
+            ledger.stalls.warn_once(subject, warning);
+        }
+    }
+
+    /// Dismisses a worker. After a problem with the data, it dismisses all: the command will find that too, and report it.
+    async fn fail(&mut self, worker: usize, reason: &str, is_about_data: bool) {
+        if is_about_data {
+            if !self.restore.progress.target_touched() {
+                let taken = self.links.get(&worker).map(|link| link.restoring.clone());
+                self.suspects = taken.unwrap_or_default();
+                self.suspects.retain(|it| *it < self.partitions.len());
+            }
+            self.dismiss_all().await;
+        }
+        self.dismiss(worker).await;
         if let Some(report) = self.restore.workers.0.lock().get_mut(worker) {
             report.failed = true;
             let successor = if self.links.is_empty() {
@@ -475,7 +369,21 @@ impl Dispatcher<'_> {
                 report.address
             );
         }
-        self.unassigned = None;
-        self.restore.shared.release(&released).await
+    }
+
+    /// Ends the call and the lease of a worker, which returns its partitions to the backlog.
+    async fn dismiss(&mut self, worker: usize) {
+        let lease = self.links.remove(&worker).map(|link| link.start.lease);
+        if let Some(lease) = lease.filter(|lease| *lease != 0)
+            && let Err(error) = self.restore.ledger.cluster.etcd.end_lease(lease).await
+        {
+            tracing::debug!(%error, "cannot revoke the lease of a worker; it will expire");
+        }
+    }
+
+    async fn dismiss_all(&mut self) {
+        while let Some(&worker) = self.links.keys().next() {
+            self.dismiss(worker).await;
+        }
     }
 }

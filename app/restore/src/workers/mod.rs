@@ -1,25 +1,23 @@
 //! Spreads a restore over the workers next to the stores of its target (`serve --restore-addr`).
 //!
 //! ```text
-//! restore point                                   worker
+//! restore point                                  worker
 //! discovery.rs   finds the workers in PD
-//! dispatch.rs    takes partitions from the   ──►  service.rs   accepts one restore at a time
-//!                ledger, and records results ◄──  session.rs   plans the same restore; reads, writes and proves partitions
+//! dispatch.rs    passes credentials, and    ──►  service.rs   accepts one restore at a time
+//!                follows the progress       ◄──  session.rs   plans the same restore; takes partitions from the backlog in PD
 //! ```
 //!
-//! The command alone is registered in PD and writes the ledger, so a worker that dies leaves nothing there. Workers report only
-//! partitions that they have proven. The command restores all others itself, so every failure and verdict is its own.
+//! A worker takes partitions under a lease of its own, which ends with its call. It writes under the registration of the command, so a
+//! worker that dies leaves nothing in PD. When the workers have left, the command restores what remains, so every failure and verdict
+//! is its own.
 
-mod connection;
+pub(crate) mod connection;
 mod discovery;
 mod dispatch;
-mod protocol;
-mod remote_ledger;
+pub(crate) mod protocol;
 mod service;
 mod session;
 mod storage_watchdog;
-mod suspects;
-mod target;
 
 use std::fmt;
 
@@ -29,7 +27,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 pub use discovery::{addresses, announce};
-pub(super) use dispatch::{Restore, SpreadLedger};
+pub(super) use dispatch::{Restore, delegate};
 pub use service::WorkerService;
 pub use session::{Host, OpenArchive};
 pub use storage_watchdog::STORAGE_TIMEOUT;

@@ -1,6 +1,6 @@
 //! The call between `restore point` and a worker: one gRPC stream in each direction, which lasts as long as the worker takes part.
 //!
-//! Messages are JSON because they carry the ledger's own records. An incompatible change needs a new [`METHOD`].
+//! The partitions are taken in PD. The call carries only what PD must not have or cannot know: credentials, progress and failures. An incompatible change needs a new [`METHOD`].
 
 use std::collections::BTreeMap;
 use std::marker::PhantomData;
@@ -14,7 +14,7 @@ use pitr_cluster::net::{describe, store_channel};
 use pitr_cluster::tls::Security;
 use pitr_failure::chain;
 use pitr_format::digest::ScanDigest;
-use pitr_timeline::plan::RestorePlan;
+use pitr_timeline::CheckedState;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
@@ -28,18 +28,18 @@ use crate::ledger::Done;
 use crate::proof::Method;
 
 pub(super) const SERVICE: &str = "tikv_pitr.RestoreWorker";
-pub(super) const METHOD: &str = "/tikv_pitr.RestoreWorker/Join";
-/// Finished partitions that a worker reads back at a time.
-pub(super) const CONCURRENT_VERIFICATIONS: usize = 4;
-/// More than the requests and replies that can be outstanding.
+pub(super) const METHOD: &str = "/tikv_pitr.RestoreWorker/Help";
+/// The messages that wait for the connection before their sender has to.
 const QUEUED_MESSAGES: usize = 32;
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
+/// The partitions of a worker stay taken for this long if both sides die.
+pub(super) const LEASE_TTL: Duration = Duration::from_secs(60);
 /// A peer that sends nothing for this long counts as dead.
 const PEER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// What a worker needs besides the plan in PD. It has no `Debug`, because it contains credentials.
 #[derive(Clone, Serialize, Deserialize)]
-pub(super) struct Start {
+pub(crate) struct Start {
     /// The name under which the command is registered in PD.
     pub registration: String,
     /// The archive, as an encoded `StorageBackend`.
@@ -52,23 +52,16 @@ pub(super) struct Start {
     pub fingerprint: String,
     pub accept_gaps: bool,
     pub accept_destroyed: bool,
-    /// Only older workers read it, and refuse a message without it.
-    pub keep_counters: bool,
-    /// Older workers ignore it, and read everything back.
-    #[serde(default)]
     pub verification: Method,
     pub region_bytes: Option<u64>,
     /// The limit of the whole restore when it began, which determines the size of batches.
     pub rate_limit: u64,
-}
-
-/// The first changes to the target, in their order. A worker asks before each.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(super) enum Step {
-    /// It has read its first partitions, and needs their regions.
-    Prepare,
-    /// It has files to ingest.
-    Ingest,
+    /// The lease under which the worker takes partitions. The worker renews it, and both sides end it with the call.
+    pub lease: i64,
+    /// The most partitions that it takes at once. Otherwise the first worker would take all of a small restore.
+    pub max_taken: usize,
+    /// The partitions of an earlier run that it reads back.
+    pub verifies: Vec<usize>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -78,15 +71,12 @@ pub(super) enum ToWorker {
     Heartbeat {
         rate: u64,
     },
-    /// The reply to [`FromWorker::Take`]; never empty.
-    Partitions(Vec<usize>),
-    Allow(Step),
-    /// Asks whether the target still has a partition that an earlier run finished.
-    Verify(usize, Box<Done>),
+    /// The reply to [`FromWorker::Ready`].
+    MayWrite,
 }
 
 #[derive(Serialize, Deserialize)]
-pub(super) enum FromWorker {
+pub(crate) enum FromWorker {
     Hello {
         cluster_id: u64,
     },
@@ -94,20 +84,21 @@ pub(super) enum FromWorker {
     Heartbeat {
         stalls: BTreeMap<String, String>,
     },
-    /// It has memory for this many more partitions.
-    Take(usize),
-    Ask(Step),
-    /// The partition was written, and read back without a difference.
+    /// The target no longer has this partition of an earlier run, so it is in the backlog again.
+    Reopened(usize),
+    /// It has taken these partitions, or found none free. The first such message follows all of [`Start::verifies`].
+    Took(Vec<usize>),
+    /// It has read its first partitions, and waits before it writes.
+    Ready,
+    /// The partition was written, read back without a difference, and recorded in PD.
     Proven {
         partition: usize,
         done: Box<Done>,
         has_r_keys: bool,
     },
-    Verified {
-        partition: usize,
-        is_intact: bool,
-    },
-    /// `is_about_data`: other workers would fail in the same way.
+    /// The backlog is empty.
+    Finished,
+    /// With `is_about_data`, other workers would fail in the same way.
     Failed {
         reason: String,
         is_about_data: bool,
@@ -115,7 +106,7 @@ pub(super) enum FromWorker {
 }
 
 /// Identifies the data that a plan reads. The same URL can lead to other objects on another machine, or after a compaction.
-pub(super) fn fingerprint(plan: &RestorePlan) -> String {
+pub(super) fn fingerprint(plan: &CheckedState) -> String {
     let mut digest = ScanDigest::default();
     for slice in plan.slices.reads.iter().flat_map(|read| read.slices) {
         digest.add(slice.object.as_bytes(), &slice.info.sha256);

@@ -1,12 +1,14 @@
-//! A worker's part in one restore: the usual engine, with the command as its ledger.
+//! A worker's part in one restore: the usual engine, with the ledger in PD.
 
+use pitr_timeline::LogSource;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
-use futures::{FutureExt, StreamExt, TryStreamExt, stream};
+use futures::FutureExt;
 use parking_lot::Mutex;
+use pitr_cluster::etcd::Lease;
 use pitr_cluster::import::ImportClient;
 use pitr_cluster::stores::StoreChannels;
 use pitr_failure::{Code, Failure};
@@ -14,18 +16,19 @@ use pitr_format::Ts;
 use pitr_foundation::cluster::Cluster;
 use pitr_proto::backup::StorageBackend;
 use pitr_restore_worker::Env;
-use pitr_restore_worker::restore::{Partition, RestoredPartition, Versions};
+use pitr_restore_worker::restore::Versions;
 use pitr_storage::SharedStorage;
 use pitr_timeline::{Begin, CheckedState, KeySelection, Policy, Timeline, When, Writing};
-use tokio::sync::{OnceCell, mpsc, watch};
+use tokio::sync::mpsc;
+use tokio::time::Instant;
 use tonic::Streaming;
 
 use super::connection::Connection;
-use super::protocol::{self, CONCURRENT_VERIFICATIONS, FromWorker, Start, ToWorker};
-use super::remote_ledger::RemoteLedger;
+use super::protocol::{self, FromWorker, LEASE_TTL, Start, ToWorker};
 use super::storage_watchdog::StorageWatchdog;
-use super::target::WorkerTarget;
+use crate::checks;
 use crate::identity::Identity;
+use crate::ledger::{PdLedger, Plan, WorkerRole};
 use crate::proof::Verifier;
 use crate::proven_ledger::ProvenLedger;
 use crate::registration::Registration;
@@ -34,7 +37,9 @@ use crate::stalls::Stalls;
 use crate::store_access::StoreAccess;
 use crate::target::{ClusterTarget, TargetOptions};
 use crate::write::engine_options;
-use crate::{checks, ledger};
+
+/// If revoking the lease takes longer, it is left to expire.
+const REVOKE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Opens the archive that a caller names, with its keys, if the access policy of the worker allows it.
 pub type OpenArchive = Arc<dyn Fn(&StorageBackend) -> Result<SharedStorage, Failure> + Send + Sync>;
@@ -63,7 +68,6 @@ struct Session<'a> {
 /// The restore that the command has registered in PD.
 struct Joined {
     begun: Identity,
-    partitions: Vec<Partition>,
     registration: Registration,
     access: StoreAccess,
 }
@@ -75,59 +79,58 @@ pub(super) async fn run(
     sender: mpsc::Sender<FromWorker>,
     stalls: Arc<Stalls>,
 ) {
-    let (starts, mut start) = mpsc::channel(1);
-    let (assigned, partitions) = mpsc::channel(1);
-    let (to_verify, verifications) = mpsc::channel(CONCURRENT_VERIFICATIONS);
     let session = Session {
         host,
-        command: Connection {
-            sender,
-            partitions: partitions.into(),
-            allowed: watch::Sender::new(None),
-            has_joined: AtomicBool::new(false),
-        },
+        command: Connection::new(sender),
         rate: Arc::default(),
         stalls,
     };
-    let listen = async {
-        loop {
-            let is_expected = match protocol::receive(&mut inbound).await {
-                Err(reason) => return reason,
-                Ok(ToWorker::Start(start)) => starts.try_send(start).is_ok(),
-                Ok(ToWorker::Partitions(numbers)) => assigned.try_send(numbers).is_ok(),
-                Ok(ToWorker::Verify(number, done)) => done
-                    .partition(number)
-                    .is_some_and(|done| to_verify.try_send(done).is_ok()),
-                Ok(ToWorker::Heartbeat { rate }) => {
-                    session.rate.store(rate, Relaxed);
-                    true
-                }
-                Ok(ToWorker::Allow(step)) => {
-                    session.command.allowed.send_replace(Some(step)) < Some(step)
-                }
-            };
-            if !is_expected {
-                return "the command sent an unexpected message".to_owned();
-            }
-        }
+    let cluster_id = host.cluster.pd.cluster_id();
+    session.command.send(FromWorker::Hello { cluster_id }).await;
+    let start = match session.next_start(&mut inbound).await {
+        Ok(start) => start,
+        Err(reason) => return tracing::info!(reason, "the worker has left the restore"),
     };
+
+    let lease = Lease::existing(
+        host.cluster.etcd.clone(),
+        start.lease,
+        LEASE_TTL,
+        Instant::now(),
+    );
+    // Planning blocks this thread, so another one renews the lease.
+    let renewal = tokio::spawn(lease.clone().keep_alive(LEASE_TTL / 4));
     let work = async {
-        let cluster_id = host.cluster.pd.cluster_id();
-        session.command.send(FromWorker::Hello { cluster_id }).await;
-        if let Some(start) = start.recv().await
-            && let Err(failure) = Box::pin(session.restore(&start, verifications)).await
-        {
-            session.command.fail(&failure).await;
+        match Box::pin(session.restore(&start)).await {
+            Ok(()) => session.command.send(FromWorker::Finished).await,
+            Err(failure) => session.command.fail(&failure).await,
         }
+        // The command ends the lease first, after it has noted which partitions this worker had.
+        std::future::pending().await
     };
-    tokio::select! {
+    let ended = tokio::select! {
         biased;
-        reason = listen => tracing::info!(reason, "the worker has left the restore"),
-        () = work => {}
-    }
+        ended = session.next_start(&mut inbound) => ended,
+        never = work => never,
+    };
+    renewal.abort();
+    lease.end(REVOKE_TIMEOUT).await;
+    let reason = ended.err();
+    tracing::info!(reason, "the worker has left the restore");
 }
 
 impl Session<'_> {
+    /// Handles the messages of the command until one is a start. The error is why the call has ended.
+    async fn next_start(&self, inbound: &mut Streaming<ToWorker>) -> Result<Box<Start>, String> {
+        loop {
+            match protocol::receive(inbound).await? {
+                ToWorker::Start(start) => return Ok(start),
+                ToWorker::Heartbeat { rate } => self.rate.store(rate, Relaxed),
+                ToWorker::MayWrite => self.command.allow_writing(),
+            }
+        }
+    }
+
     /// Plans the restore that has `begun`, and fails unless it reads the same data as the command.
     async fn plan(
         &self,
@@ -149,7 +152,9 @@ impl Session<'_> {
             ..Policy::default()
         };
         let when = When::at(begun.restored());
-        let plan = timeline.at(&when, &KeySelection::Logged, &policy).await?;
+        let plan = LogSource::new(&timeline, &when, &KeySelection::Logged, &policy)
+            .open()
+            .await?;
         if begun.difference(&Identity::of(&plan, versions)).is_some()
             || protocol::fingerprint(&plan) != start.fingerprint
         {
@@ -159,12 +164,9 @@ impl Session<'_> {
         Ok(plan)
     }
 
-    async fn restore(
-        &self,
-        start: &Start,
-        verifications: mpsc::Receiver<RestoredPartition>,
-    ) -> Result<(), Failure> {
-        let (begun, partitions) = ledger::unfinished(&self.host.cluster).await?;
+    async fn restore(&self, start: &Start) -> Result<(), Failure> {
+        let plan = Plan::read_unfinished(&self.host.cluster).await?;
+        let begun = plan.ok_or_else(crate::ledger::progress::none)?.identity;
         let registration =
             Registration::join(&self.host.cluster, &begun, &start.registration).await?;
         let access = StoreAccess::decode(
@@ -175,12 +177,11 @@ impl Session<'_> {
         let storage = StorageWatchdog::new((self.host.open_archive)(access.backend())?);
         let joined = Joined {
             begun,
-            partitions,
             registration,
             access,
         };
         tokio::select! {
-            result = Box::pin(self.write(start, joined, storage.clone(), verifications)) => result,
+            result = Box::pin(self.write(start, joined, storage.clone())) => result,
             failure = storage.stalled(self.host.storage_timeout) => Err(failure),
         }
     }
@@ -190,12 +191,10 @@ impl Session<'_> {
         start: &Start,
         joined: Joined,
         storage: SharedStorage,
-        mut verifications: mpsc::Receiver<RestoredPartition>,
     ) -> Result<(), Failure> {
         let cluster = &self.host.cluster;
         let Joined {
             begun,
-            partitions,
             registration,
             access,
         } = joined;
@@ -208,35 +207,35 @@ impl Session<'_> {
         checks::reachable_from_worker(cluster, &plan.target_ranges())
             .await
             .map_err(|failure| failure.action("check the network and the firewall"))?;
-        self.command.has_joined.store(true, Relaxed);
+        self.command.note_joined();
         tracing::info!(archive = plan.slices.uri, "the worker has joined a restore");
 
         let import =
             ImportClient::new(StoreChannels::new(cluster.pd.clone())).with_rate(self.rate.clone());
         // The stores get the credentials of the command, never those of the worker.
-        let snapshot = plan.base.as_ref().map(|base| {
-            SnapshotFetch::new(access, base, cluster, import.clone(), self.stalls.clone())
-        });
+        let snapshot = plan
+            .base
+            .as_ref()
+            .filter(|_| start.stores_fetch)
+            .map(|base| {
+                SnapshotFetch::new(access, base, cluster, import.clone(), self.stalls.clone())
+            });
         let target_options = TargetOptions {
             snapshot,
             stalls: self.stalls.clone(),
+            command: Some(&self.command),
             ..TargetOptions::default()
         };
-        let target = WorkerTarget {
-            target: ClusterTarget::new(cluster, &registration, import, target_options),
+        let target = ClusterTarget::new(cluster, &registration, import, target_options);
+        let role = WorkerRole {
             command: &self.command,
-            stores_fetch: start.stores_fetch,
-            prepared: OnceCell::new(),
-            ingesting: OnceCell::new(),
+            start,
+            fence: registration.conditions(),
         };
-        let remote = RemoteLedger {
-            command: &self.command,
-            plan: &plan,
-            partitions: &partitions,
-            proven: Mutex::default(),
-        };
+        let shared = PdLedger::new(cluster, &plan, versions, start.verification, start.lease);
+        let shared = shared.for_worker(role);
         let ledger = ProvenLedger {
-            ledger: &remote,
+            ledger: &shared,
             cluster,
             verifier: Verifier::new(start.verification),
             volumes: plan.volumes(),
@@ -255,24 +254,8 @@ impl Session<'_> {
             ..Writing::default()
         };
         let options = engine_options(&plan, &self.host.temp_dir, start.rate_limit);
-        let verify = stream::poll_fn(|context| verifications.poll_recv(context))
-            .map(Ok)
-            .try_for_each_concurrent(CONCURRENT_VERIFICATIONS, async |done| {
-                let partition = done.partition;
-                let is_intact =
-                    partition < partitions.len() && ledger.is_intact(&partitions, done).await?;
-                self.command
-                    .send(FromWorker::Verified {
-                        partition,
-                        is_intact,
-                    })
-                    .await;
-                Ok(())
-            });
-        tokio::try_join!(
-            plan.write_to(&target, writing, options, Arc::default()),
-            verify
-        )
-        .map(drop)
+        plan.write_to(&target, writing, options, Arc::default())
+            .await
+            .map(drop)
     }
 }

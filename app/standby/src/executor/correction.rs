@@ -2,12 +2,14 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use pitr_failure::{Code, Failure};
 use pitr_format::key_version::KeyVersion;
+use pitr_operations::past::key_join::{KeyJoin, Pages};
 use tokio::time::Instant;
 
 use super::writer::{Chunks, Writer, start_before};
-use crate::compare::{self, Pairs};
+use crate::compare;
 use crate::state::{Cursor, StepKind};
 
 /// How often a pass over all keys stores its cursor.
@@ -16,15 +18,16 @@ pub(crate) const CURSOR_INTERVAL: Duration = Duration::from_secs(10);
 /// Continues at the cursor, where `expected` has to begin too.
 pub(super) async fn run(
     writer: &Writer<'_>,
-    mut expected: Pairs<'_>,
+    expected: Pages<'_, Bytes>,
     cursor: &mut Cursor,
 ) -> Result<(), Failure> {
     let (seat, commit_ts) = (writer.seat, writer.step.to.read_at);
-    let mut actual = Pairs::of_cluster(seat.cluster, &cursor.next_key, commit_ts);
+    let actual = compare::of_cluster(seat.cluster, &cursor.next_key, commit_ts);
+    let mut join = KeyJoin::new(expected, actual);
     let mut stored = Instant::now();
     loop {
         let began = Instant::now();
-        let page = compare::next_page(&mut expected, &mut actual).await?;
+        let page = compare::next_page(&mut join).await?;
         cursor.keys += page.keys;
         cursor.differences += page.differences.len() as u64;
         let mut chunks = Chunks::default();

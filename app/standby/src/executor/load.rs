@@ -3,8 +3,8 @@
 use pitr_failure::{Code, Failure};
 use pitr_format::{Ts, tidb_keys};
 use pitr_foundation::{ranges, time};
-use pitr_operations::past::{self, Access, PastData};
-use pitr_restore_worker::restore::Versions;
+use pitr_operations::past::key_reader::KeyReader;
+use pitr_operations::past::{self, Access};
 use pitr_timeline::{CheckedState, KeySelection, LogSource, Timeline, When};
 use tokio::time::Instant;
 
@@ -113,8 +113,8 @@ async fn refuse_tidb(standby: &Standby, timeline: &Timeline, at: Ts) -> Result<(
         access: Access::Scan,
         index_dir: None,
     };
-    let data = PastData::open(source, Versions::Newest, options).await?;
-    match data.while_read(data.get(&key, at)).await? {
+    let data = KeyReader::open(source, options).await?;
+    match data.get(&key).await? {
         Some(_) => Err(
             Failure::new(Code::StandbyOfTidb, "the archive contains TiDB data")
                 .at(&timeline.info().uri),

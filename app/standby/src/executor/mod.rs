@@ -21,7 +21,7 @@ use tokio::time::Instant;
 pub(crate) use self::correction::CURSOR_INTERVAL;
 use self::writer::{Writer, commit_after};
 use crate::cluster::LateRequests;
-use crate::compare::{self, Pairs};
+use crate::compare;
 use crate::plan::{self, Action};
 use crate::seat::Seat;
 use crate::state::{Cause, Compared, Cursor, Position, State, Step, StepKind, Unproven, Volumes};
@@ -86,7 +86,8 @@ impl<'a> Executor<'a> {
                 to = time::line(position.at),
                 "undoing an incomplete step, which reads all keys of the standby"
             );
-            let expected = Pairs::of_cluster(self.seat.cluster, &cursor.next_key, position.read_at);
+            let expected =
+                compare::of_cluster(self.seat.cluster, &cursor.next_key, position.read_at);
             let result = Box::pin(correction::run(&writer, expected, &mut cursor)).await;
             self.keys_written += writer.finish(result).await?;
         }
@@ -126,10 +127,8 @@ impl<'a> Executor<'a> {
                 "reloading the standby, which reads all of its keys"
             );
             let archive = compare::open(self.standby, timeline, wanted).await?;
-            let expected = Pairs::of_archive(&archive, &state.log.keys(), &cursor.next_key);
-            let result = archive
-                .while_read(Box::pin(correction::run(&writer, expected, &mut cursor)))
-                .await;
+            let expected = compare::of_archive(&archive, &state.log.keys(), &cursor.next_key);
+            let result = Box::pin(correction::run(&writer, expected, &mut cursor)).await;
             self.keys_written += writer.finish(result).await?;
             tracing::info!(
                 keys = cursor.keys,

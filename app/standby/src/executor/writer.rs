@@ -17,7 +17,7 @@ use crate::state::Step;
 use crate::{Standby, compare};
 
 /// Limits of a chunk, which is one Raft entry for each column family and region. A larger version is written alone.
-const CHUNK_KEYS: usize = 512;
+pub(super) const CHUNK_KEYS: usize = 512;
 const CHUNK_BYTES: usize = 512 << 10;
 
 /// Returns a commit timestamp that hides all versions up to `ts`.

@@ -8,7 +8,7 @@ use pitr_format::Ts;
 use pitr_foundation::cluster::raw_keys::{self, RawKeys};
 use pitr_foundation::{ranges, time};
 use pitr_timeline::{
-    Begin, KeySelection, Policy, Purpose, RequestedTime, Timeline, Warning, When, base,
+    Begin, KeySelection, LogSource, Policy, Purpose, RequestedTime, Timeline, Warning, When, base,
 };
 use tokio::time::timeout;
 
@@ -341,8 +341,8 @@ impl Promoter<'_> {
             }
             Ok(Ok(Err(why))) => Err(why),
             Ok(Err(failure)) => Err(failure.one_line()),
-            Err(_) => timeline
-                .choice_for(when, &KeySelection::Logged, &Policy::default())
+            Err(_) => LogSource::new(timeline, when, &KeySelection::Logged, &Policy::default())
+                .choose()
                 .await
                 .map(|choice| choice.warnings)
                 .map_err(|failure| failure.one_line()),

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use futures::future::LocalBoxFuture;
 use parking_lot::Mutex;
 use pitr_authority::process::{ProcessName, host_name};
-use pitr_cluster::etcd::{self, EtcdClient, compare, op};
+use pitr_cluster::etcd::{self, EtcdClient, LeasedKey, compare, op};
 use pitr_cluster::kv::{KvClient, KvError, LockMode, resolve_locks};
 use pitr_cluster::stores::StoreChannels;
 use pitr_cluster::tasks::imports;
@@ -72,8 +72,7 @@ impl Holder {
 pub(super) struct PdLease {
     cluster: Cluster,
     client: KvClient,
-    lease: etcd::Lease,
-    revision: i64,
+    key: LeasedKey,
     in_flight: Arc<InFlight>,
     taken: Instant,
     /// When the last successful confirmation was sent.
@@ -98,30 +97,24 @@ impl PdLease {
         };
         let unchanged =
             compare::unchanged(KEY, previous.as_ref().map_or(0, |(_, revision)| *revision));
-        let taken = cluster
-            .etcd
-            .txn(
-                vec![unchanged],
-                vec![op::put_leased(KEY, json::encode(&own), lease.id())],
-            )
-            .await?;
-        if !taken.succeeded {
+        let value = json::encode(&own);
+        let taking = LeasedKey::put_if(lease.clone(), KEY.to_owned(), value, vec![unchanged]);
+        let Some(key) = taking.await? else {
             lease.end(RENEW_INTERVAL).await;
             return Ok(None);
-        }
+        };
         Ok(Some(Box::new(PdLease {
             cluster: cluster.clone(),
             client: cluster.kv(),
-            lease,
-            revision: taken.revision,
-            in_flight: Arc::new(InFlight::new(cluster.etcd.clone(), taken.revision)),
+            in_flight: Arc::new(InFlight::new(cluster.etcd.clone(), key.revision())),
+            key,
             taken: Instant::now(),
             confirmed: Mutex::default(),
         })))
     }
 
     async fn transact(&self, operations: Vec<RequestOp>) -> Result<(), Failure> {
-        transact(&self.cluster.etcd, self.revision, operations).await
+        transact(&self.cluster.etcd, self.key.revision(), operations).await
     }
 
     /// Notes that a transaction which was sent at this time has succeeded.
@@ -141,7 +134,7 @@ impl PdLease {
 #[async_trait]
 impl Lease for PdLease {
     async fn renew(&self) -> Failure {
-        let mut lease = self.lease.clone();
+        let mut lease = self.key.lease.clone();
         loop {
             sleep(RENEW_INTERVAL).await;
             let check = async {
@@ -162,7 +155,7 @@ impl Lease for PdLease {
     }
 
     async fn release(&self) {
-        self.lease.end(RENEW_INTERVAL).await;
+        self.key.lease.end(RENEW_INTERVAL).await;
     }
 
     async fn confirm(&self) -> Result<(), Failure> {

@@ -134,7 +134,7 @@ impl Catalog {
         let start = match base {
             Some(start) => start,
             None => {
-                let choosing = log.timeline.choice_for(&log.when, &log.keys, &log.policy);
+                let choosing = log.choose();
                 choosing.await?.base.map_or(Ts::ZERO, |base| base.ts)
             }
         };

@@ -218,7 +218,9 @@ fn jobs_after(mut log: LogSource, tables: &CheckedState, to: Ts) -> Option<LogSo
 async fn log_bounds(source: &LogSource, needs_starts: bool) -> Result<Bounds, Failure> {
     let (timeline, policy) = (&source.timeline, &source.policy);
     let keys = KeySelection::Ranges(catalog_keys());
-    let choice = timeline.choice_for(&source.when, &keys, policy).await?;
+    let choice = LogSource::new(timeline, &source.when, &keys, policy)
+        .choose()
+        .await?;
     // Later steps pass the resolved time, and get the other warnings again.
     let of_time = choice.warnings.iter().filter(|warning| {
         matches!(
@@ -297,7 +299,9 @@ pub(super) async fn narrowed(
     }
 
     let (timeline, start) = (&source.timeline, When::at(from));
-    let first = timeline.choice_for(&start, &log.keys, &log.policy).await?;
+    let first = LogSource::new(timeline, &start, &log.keys, &log.policy)
+        .choose()
+        .await?;
     if first.is_long_term {
         let what = format!("no log continues from {}", time::line(from));
         return Err(Failure::new(Code::BadTime, what).at(&timeline.info().uri));

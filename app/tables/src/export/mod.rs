@@ -286,9 +286,7 @@ async fn open_rows(
     let Some(source) = catalog.rows(tables, [at; 2]).await? else {
         return Ok(None);
     };
-    let mut log = source.choose().await?;
-    log.plan_by_keys(u64::MAX).await;
-    match log.check().await {
+    match source.open_by_keys().await {
         // Its own text is about the target of a restore.
         Err(failure) if failure.code == Code::ArchiveDamaged => {
             Err(failure.effect("nothing was exported"))

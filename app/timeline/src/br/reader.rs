@@ -20,7 +20,7 @@ use super::listing::{self, Kind};
 use super::table_backup::{TableBackup, TableBase};
 use super::{Listing, folder_within};
 use crate::{
-    Begin, KeySelection, LogSource, Policy, Timeline, Warning, When, archive, base, begin,
+    Begin, KeySelection, LogSource, Policy, Timeline, Warning, When, archive, base, point_in_time,
 };
 
 /// The folder of the log files, which is not searched for backups.
@@ -162,14 +162,14 @@ impl BrArchive {
         let at = match printed {
             Some(at) => at,
             None if matches!(when.point, None | Some(Point::Latest)) => {
-                let end = begin::latest(archive, &facts)?;
+                let end = point_in_time::latest(archive, &facts)?;
                 let proven = tail::proven_end(archive, &facts, end).await?;
                 if let Some(proven) = proven {
                     tracing::warn!("{}", Warning::UnprovenTail { proven, end });
                 }
                 proven.unwrap_or(end)
             }
-            None => begin::resolve(archive, &facts, when)?,
+            None => point_in_time::resolve(archive, &facts, when)?,
         };
         let Some(backup) = self.backups.iter().rfind(|backup| backup.ts() <= at) else {
             let what = format!("{} is before the first full backup", time::line(at));
@@ -224,10 +224,10 @@ impl BrArchive {
         ranges: Vec<RawRange>,
         new_ids: BTreeSet<i64>,
     ) -> LogSource {
-        let begin = Begin::Tables(TableBase {
+        let begin = Begin::External(Arc::new(TableBase {
             backup: backup.clone(),
             new_ids: Arc::new(new_ids),
-        });
+        }));
         self.source(backup, begin, at, ranges)
     }
 

@@ -6,6 +6,8 @@
 use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
 
+use crate::open_failure::of_hook;
+use async_trait::async_trait;
 use bytes::Bytes;
 use pitr_archive::snapshots::FileList;
 use pitr_failure::{Code, Exit, Failure};
@@ -16,6 +18,7 @@ use pitr_format::{Ts, tidb_keys};
 use pitr_foundation::ranges::{self, RawRange};
 use pitr_proto::backup::{self, File, MetaFile};
 use pitr_restore_worker::base::Base;
+use pitr_restore_worker::open::{ExternalSnapshot, OpenError};
 use pitr_restore_worker::sst::Tables;
 use pitr_storage::{ObjectInfo, SharedStorage};
 use prost::Message;
@@ -360,14 +363,20 @@ pub struct TableBase {
     pub(super) new_ids: Arc<BTreeSet<i64>>,
 }
 
-impl TableBase {
-    /// The time of the backup.
-    pub fn ts(&self) -> Ts {
+#[async_trait]
+impl ExternalSnapshot for TableBase {
+    fn ts(&self) -> Ts {
         self.backup.ts
     }
 
+    async fn open(&self, keys: &[RawRange], tables: Tables) -> Result<Base, OpenError> {
+        self.files_of(keys, tables).await.map_err(of_hook)
+    }
+}
+
+impl TableBase {
     /// Returns the files of these keys. Fails unless they are rows that the backup covers: others would seem not to exist.
-    pub(crate) async fn open(&self, keys: &[RawRange], tables: Tables) -> Result<Base, Failure> {
+    async fn files_of(&self, keys: &[RawRange], tables: Tables) -> Result<Base, Failure> {
         let backup = self.backup.as_ref();
         let ids = backup.physical_ids().await?;
         if keys.is_empty() {

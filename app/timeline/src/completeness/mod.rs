@@ -3,50 +3,24 @@
 mod interval;
 mod refusal;
 
-use pitr_archive::coverage::{Coverage, Proof, Stretch};
+use pitr_archive::Archive;
+use pitr_archive::coverage::{Completeness, Coverage, Proof, Stretch};
 use pitr_archive::inventory::gaps::of_stretch;
 use pitr_archive::inventory::lost_metas;
 use pitr_archive::verdict::{self, Cause, Facts, Gap, Grade, Origin};
-use pitr_archive::{Archive, Damage};
 use pitr_failure::Failure;
 use pitr_format::Ts;
 use pitr_format::finding::FindingKind;
-use pitr_format::object_name::BACKUP_META;
 use pitr_foundation::time;
-use schemars::JsonSchema;
-use serde::Serialize;
 
 pub use self::interval::Interval;
 pub use self::refusal::describe_damage;
 use crate::doubts;
 use crate::recovery_window::{ArchiveFacts, DamagedSnapshot};
 
-/// The verdict on an archive.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, JsonSchema)]
-#[serde(rename_all = "lowercase")]
-pub enum Verdict {
-    /// The metadata proves that every change is there.
-    Proven,
-    /// A part was written by somebody who leaves no proof. Nothing is known to be missing.
-    Unknown,
-    /// Changes are missing.
-    Gaps,
-}
-
-impl Verdict {
-    /// Its word.
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Verdict::Proven => "proven",
-            Verdict::Unknown => "unknown",
-            Verdict::Gaps => "gaps",
-        }
-    }
-}
-
-/// The result of a proof of the log, for a restore to [`until`](Completeness::until).
+/// The result of a proof of the log, for a restore to [`until`](LogProof::until).
 #[derive(Debug)]
-pub struct Completeness {
+pub struct LogProof {
     /// The archive, without credentials.
     pub archive: String,
     /// The start of the log, or its truncation point; `None` if no object records it.
@@ -73,7 +47,7 @@ pub struct Completeness {
     unusable_snapshot: Option<DamagedSnapshot>,
 }
 
-impl Completeness {
+impl LogProof {
     /// Lists what affects a restore from `first`. The verdict on one from `origin` decides which of that counts.
     /// `logs_without_meta` is the result of [`lost_metas::add`].
     pub(crate) async fn of(
@@ -128,7 +102,7 @@ impl Completeness {
             interval::name_volumes(&mut missing, archive, first_hole.from).await?;
         }
 
-        Ok(Completeness {
+        Ok(LogProof {
             archive: archive.info.uri.clone(),
             start: coverage.start,
             until,
@@ -139,7 +113,7 @@ impl Completeness {
             damage,
             logs_without_meta,
 
-            refusal: refusing_gap(&findings, coverage.start, until),
+            refusal: findings.refusal(coverage.start, until),
             findings,
             unusable_snapshot: None,
         })
@@ -174,17 +148,17 @@ impl Completeness {
     }
 
     /// Summarizes the findings. Changes that bypassed the log do not count, because no log contains them.
-    pub fn verdict(&self) -> Verdict {
+    pub fn verdict(&self) -> Completeness {
         if self.refusal.is_some() {
-            Verdict::Gaps
+            Completeness::Gaps
         } else if self
             .findings
             .gaps()
             .any(|gap| gap.cause.is_lack_of_proof() || gap.cause == Cause::Imported)
         {
-            Verdict::Unknown
+            Completeness::Unknown
         } else {
-            Verdict::Proven
+            Completeness::Proven
         }
     }
 
@@ -212,7 +186,7 @@ impl Completeness {
 
     /// When and why completeness is unknown, if that is the verdict.
     pub fn why_unknown(&self) -> Option<String> {
-        if self.verdict() != Verdict::Unknown {
+        if self.verdict() != Completeness::Unknown {
             return None;
         }
 
@@ -255,18 +229,6 @@ fn add_lost_history(coverage: &mut Coverage, archive: &Archive) {
             coverage.holes.insert(position, Stretch { range, from, to });
         }
     }
-}
-
-/// Without a snapshot, a restore also needs to know where the log starts.
-fn refusing_gap(findings: &verdict::Verdict, start: Option<Ts>, until: Ts) -> Option<Gap> {
-    if findings.grade == Grade::Refused {
-        return findings.gaps().next().cloned();
-    }
-    if start.is_some() || findings.origin().is_some_and(|origin| origin.is_snapshot) {
-        return None;
-    }
-    let damage = Damage::new(BACKUP_META, "the object is missing");
-    Some(Gap::new((Ts::ZERO, until), Cause::Damaged(damage)))
 }
 
 #[cfg(test)]

@@ -5,13 +5,13 @@ use pitr_failure::{Code, Failure, NextCommand, advice, command};
 use pitr_foundation::plural::counted;
 use pitr_foundation::time;
 
-use super::Completeness;
+use super::LogProof;
 use crate::doubts;
 
 /// Gaps that a message names.
 const MAX_NAMED_GAPS: usize = 3;
 
-impl Completeness {
+impl LogProof {
     /// Fails if the restore lacks changes.
     pub fn require(&self) -> Result<(), Failure> {
         if self.refusal.is_none() {
@@ -98,7 +98,7 @@ impl Completeness {
     }
 }
 
-/// Describes an entry of [`Completeness::damage`].
+/// Describes an entry of [`LogProof::damage`].
 pub fn describe_damage(gap: &Gap) -> String {
     match &gap.cause {
         Cause::Damaged(damage) => damage.to_string(),

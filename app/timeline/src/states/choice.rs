@@ -1,7 +1,6 @@
 //! Finds the long-term state of a point in time.
 
 use pitr_archive::Archive;
-use pitr_archive::states::choose;
 use pitr_failure::{Code, Failure, advice, command};
 use pitr_format::Ts;
 use pitr_foundation::time::{self, Point};
@@ -17,17 +16,12 @@ pub async fn find(timeline: &Timeline, when: &When) -> Result<Option<State>, Fai
     };
     let index = store::read(archive.storage()).await?;
     let is_before_log = at < archive.info.log_min();
-    let has_time = |state: &&State| {
-        state.at == at || (is_before_log && is_printed_as(state, when.point.as_ref()))
-    };
-    let mut matching = index.states.iter().filter(has_time);
-    let best = matching
-        .clone()
-        .find_map(|state| choose(archive, &index.states, state.at));
+    let best = when.time().find_state(archive, &index.states);
     if best.is_some() || !is_before_log {
-        return Ok(best.cloned());
+        return Ok(best);
     }
-    if let Some(state) = matching.next() {
+    let has_time = |state: &&State| when.time().matches(archive, state);
+    if let Some(state) = index.states.iter().find(has_time) {
         return Err(discarded(archive, state));
     }
     losses::check(archive, &index)?;

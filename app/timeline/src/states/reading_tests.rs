@@ -1,5 +1,6 @@
 //! Tests of how readers find, name and report states. They read no SST file.
 
+use crate::LogSource;
 use pitr_archive::Damage;
 use pitr_archive::inventory::gaps;
 use pitr_archive::verdict::Grade;
@@ -80,7 +81,9 @@ async fn change(storage: &SharedStorage, change: impl Fn(&mut Index)) {
 async fn read(storage: &SharedStorage, point: Point) -> Result<CheckedState, Failure> {
     let (timeline, when) = (fixture::open(storage).await, When::given(Some(point)));
     let policy = Policy::default();
-    timeline.at(&when, &KeySelection::Logged, &policy).await
+    LogSource::new(&timeline, &when, &KeySelection::Logged, &policy)
+        .open()
+        .await
 }
 
 #[tokio::test]

@@ -16,14 +16,14 @@ use pitr_rows::keys;
 
 use super::DdlReport;
 use super::jobs::{self, Records, Visitor};
-use crate::plan::{LogState, RestorePlan};
+use crate::checked_state::LogState;
 use crate::snapshot_head::has_all;
 use crate::{
     Begin, CheckedState, KeySelection, LogSource, Policy, Timeline, When, Writing, br, catalog,
 };
 
 /// Returns false if the key bounds of the slices and files of a plan rule out a schema of TiDB.
-pub fn may_have_schema(plan: &RestorePlan) -> bool {
+pub fn may_have_schema(plan: &CheckedState) -> bool {
     let key = tidb_keys::schema_version();
     let includes =
         |first: &[u8], last: &[u8]| *first <= key[..] && (last.is_empty() || key[..] <= *last);
@@ -38,8 +38,34 @@ pub fn may_have_schema(plan: &RestorePlan) -> bool {
         })
 }
 
+impl CheckedState {
+    /// Reads the DDL jobs of TiDB, and adds the result to the facts of its verdict.
+    pub async fn examine_ddl(&mut self, temp_dir: &Path) -> Result<(), Failure> {
+        let (Some(log), None, None) = (&self.log, &self.volume, &self.ddl) else {
+            return Ok(());
+        };
+        let report = Box::pin(examine(self, log, temp_dir)).await?;
+
+        if let (Some(origin), Some(report)) = (&mut self.provenance, &report) {
+            report.add_to(&mut origin.facts);
+        }
+        self.ddl = report;
+        Ok(())
+    }
+
+    /// Calls [`CheckedState::examine_ddl`] if the schema has changed since the snapshot. After a failure, the verdict stands.
+    pub async fn review_schema_changes(&mut self, temp_dir: &Path) {
+        if let Some(origin) = &self.provenance
+            && needs_review(&origin.facts, &self.trust(Purpose::Keys), self.restored)
+            && let Err(failure) = self.examine_ddl(temp_dir).await
+        {
+            tracing::warn!(reason = failure.what, "the DDL jobs of TiDB cannot be read");
+        }
+    }
+}
+
 /// Judges the DDL jobs of a state. Returns `None` if it has no schema of TiDB.
-pub(crate) async fn examine(
+async fn examine(
     state: &CheckedState,
     log: &LogState,
     temp_dir: &Path,
@@ -98,7 +124,7 @@ pub(crate) async fn examine(
 
 /// Returns whether the DDL jobs decide the verdict on a time. A recorded result shows that the log has their changes, but not that none
 /// was running at this time.
-pub(crate) fn needs_review(facts: &Facts, verdict: &Verdict, at: Ts) -> bool {
+fn needs_review(facts: &Facts, verdict: &Verdict, at: Ts) -> bool {
     let since = verdict.origin().map_or(at, |origin| origin.at);
     has_schema_change(verdict)
         || (facts.logged_ddl.iter()).any(|(after, up_to)| *after < at && since < *up_to)

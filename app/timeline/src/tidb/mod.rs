@@ -22,7 +22,7 @@ mod schema_steps;
 mod tests;
 
 pub use self::archived::may_have_schema;
-pub(crate) use self::archived::{examine, needs_review, review};
+pub(crate) use self::archived::review;
 pub use self::effect::Period;
 pub use self::jobs::doubt_about;
 pub use self::report::{DdlReport, RunningJob, unreadable};

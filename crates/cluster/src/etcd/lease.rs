@@ -63,6 +63,22 @@ impl Lease {
         Ok(is_alive)
     }
 
+    /// Renews it at an interval, and returns when PD reports that it has ended. A renewal that fails proves nothing.
+    pub async fn keep_alive(mut self, interval: Duration) {
+        loop {
+            sleep(interval).await;
+            match self.renew().await {
+                Ok(true) => {}
+                Ok(false) => return,
+                Err(error) => tracing::debug!(%error, "cannot renew a lease"),
+            }
+        }
+    }
+
+    pub(super) fn etcd(&self) -> &EtcdClient {
+        &self.etcd
+    }
+
     async fn renew_through(&self, etcd: &EtcdClient) -> Result<bool, EtcdError> {
         let sent = Instant::now();
         let id = self.renewals.lock().note_request(sent);

@@ -10,9 +10,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use pitr_proto::etcdserverpb as pb;
 use tokio::task::JoinHandle;
-use tokio::time::interval;
 
-use crate::etcd::{EtcdClient, EtcdError, Lease, compare, op};
+use crate::etcd::{EtcdClient, EtcdError, Lease, LeasedKey, compare, op};
 
 /// What is at work now. BR lists it without a slash at its end too.
 pub const RUNNING: &str = "/tidb/brie/import";
@@ -92,11 +91,9 @@ fn alone(key: &str, shared: &str, created: i64) -> [pb::Compare; 3] {
 
 /// The key of a restore that is at work.
 pub struct RestoreKey {
-    key: String,
+    key: LeasedKey,
     /// How the keys of others begin that work on the same restore.
     shared: String,
-    created: i64,
-    lease: Lease,
     renewal: JoinHandle<()>,
 }
 
@@ -128,12 +125,11 @@ impl RestoreKey {
             let own = found.iter().find(|kv| kv.key == key);
             created = own.map_or(0, |own| own.create_revision);
         }
-        let renewal = tokio::spawn(renew(lease.clone()));
+        // A new lease would hide that others may have come in between.
+        let renewal = tokio::spawn(lease.clone().keep_alive(RENEW_EVERY));
         Ok(Ok(RestoreKey {
-            key,
+            key: LeasedKey::existing(lease, key, created),
             shared,
-            created,
-            lease,
             renewal,
         }))
     }
@@ -141,37 +137,24 @@ impl RestoreKey {
     /// Hold in a transaction only if the key was there without a break and no other import has begun: BR does not look before
     /// it begins.
     pub fn alone(&self) -> [pb::Compare; 3] {
-        alone(&self.key, &self.shared, self.created)
+        alone(self.key.key(), &self.shared, self.key.revision())
     }
 
     /// The lease of the key, for others that have to go with the process.
     pub fn lease(&self) -> i64 {
-        self.lease.id()
+        self.key.lease.id()
     }
 
     /// Removes the key.
     pub async fn remove(self) {
         self.renewal.abort();
-        end(&self.lease).await;
+        end(&self.key.lease).await;
     }
 }
 
 impl Drop for RestoreKey {
     fn drop(&mut self) {
         self.renewal.abort();
-    }
-}
-
-/// Keeps the lease alive until it has ended: a new one would hide that others may have come in between.
-async fn renew(mut lease: Lease) {
-    let mut beat = interval(RENEW_EVERY);
-    loop {
-        beat.tick().await;
-        match lease.renew().await {
-            Ok(true) => {}
-            Ok(false) => return,
-            Err(error) => tracing::warn!(%error, "the lease of the restore was not renewed"),
-        }
     }
 }
 

@@ -16,7 +16,7 @@ use pitr_format::key_version::KeyVersion;
 use pitr_format::{EncodedKey, EncodedRange, Ts};
 use pitr_foundation::ranges::RawRange;
 use pitr_restore_worker::RestoreOptions;
-use pitr_restore_worker::sst::{SstFile, Tables, visit_newest_versions};
+use pitr_restore_worker::sst::{SstFile, Tables};
 use pitr_restore_worker::target::{Target, TargetError, TargetRegion};
 use pitr_standby::InFlight;
 use pitr_standby::cluster::{
@@ -461,12 +461,7 @@ impl Target for ModelCluster {
     }
 
     async fn ingest(&self, _: &TargetRegion, ssts: &[SstFile]) -> Result<(), TargetError> {
-        let mut versions = Vec::new();
-        let collect = |version| {
-            versions.push(version);
-            true
-        };
-        visit_newest_versions(self.tables.reader.as_ref(), ssts, collect).unwrap();
+        let versions = super::ingested::newest_versions(self.tables.reader.as_ref(), ssts).unwrap();
         self.write_versions(&versions).await.unwrap();
         Ok(())
     }

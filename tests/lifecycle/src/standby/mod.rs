@@ -1,6 +1,7 @@
 //! Runs the real `standby follow`, `reload`, `status` and `promote` against simulated clusters.
 
 mod cluster;
+mod ingested;
 mod promotion;
 mod source;
 mod write_records;

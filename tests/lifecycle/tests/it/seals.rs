@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use pitr_archive::coverage::Completeness;
 use pitr_archive::seals::Sealer;
 use pitr_archive::verdict::Grade;
 use pitr_archive::{Archive, Env, PlanError, Window, meta_index, plan};
@@ -20,7 +21,7 @@ use pitr_operations::snapshot::{derived_snapshot, due};
 use pitr_operations::verification::lost_meta;
 use pitr_restore_worker::State;
 use pitr_timeline::assessment::find_gaps;
-use pitr_timeline::completeness::{Completeness, Verdict};
+use pitr_timeline::completeness::LogProof;
 use pitr_timeline::last_runs::{self, Kind, LastRun};
 use pitr_timeline::restore_time::ReadAmounts;
 use pitr_timeline::{LogSource, Purpose, Timeline, When};
@@ -54,7 +55,7 @@ fn timeline(world: &World) -> Timeline {
         .unwrap()
 }
 
-fn gaps(world: &World) -> Completeness {
+fn gaps(world: &World) -> LogProof {
     world
         .block_on(find_gaps(&timeline(world), &When::default()))
         .unwrap()
@@ -75,7 +76,7 @@ fn open_at(world: &World, when: When) -> Result<String, Failure> {
 #[test]
 fn each_sealed_meta_that_is_lost_or_changed_is_named_with_its_keys() {
     let world = log(&[Sealing::AtOnce; 9]);
-    assert_eq!(gaps(&world).verdict(), Verdict::Proven);
+    assert_eq!(gaps(&world).verdict(), Completeness::Proven);
     assert_eq!(open(&world).unwrap(), "");
     for meta in paths(&world, META_DIR) {
         let mut changed = decode_metadata(&world.storage.contents().objects[&meta].bytes).unwrap();
@@ -84,7 +85,10 @@ fn each_sealed_meta_that_is_lost_or_changed_is_named_with_its_keys() {
             world.storage.contents().harm(&meta, wrong);
             assert!(open(&world).unwrap_err().what.contains(&meta));
             let report = gaps(&world);
-            assert_eq!((report.verdict(), report.missing.len()), (Verdict::Gaps, 1));
+            assert_eq!(
+                (report.verdict(), report.missing.len()),
+                (Completeness::Gaps, 1)
+            );
             assert!(
                 pitr_foundation::ranges::show(&report.missing[0].keys[0]).len() < 20,
                 "{:?}",
@@ -104,7 +108,7 @@ fn a_meta_that_is_lost_before_its_seal_is_a_gap_until_it_is_back() {
         let refusal = open(&world).unwrap_err();
         assert!(refusal.what.contains("that no meta names"), "{refusal}");
         world.run(&[Step::Repair]).unwrap();
-        assert_eq!(gaps(&world).verdict(), Verdict::Proven);
+        assert_eq!(gaps(&world).verdict(), Completeness::Proven);
         world.run(&[Step::Write(70), Step::Flush]).unwrap();
         assert_eq!(open(&world).unwrap(), "");
     }
@@ -126,7 +130,7 @@ fn seals_prove_the_times_around_lost_history_but_not_the_gap() {
     let seals = seals_of(&world);
     let around = [(seals.from, lost_after), (lost_until, seals.until)];
     assert_eq!(seals.counted(), around);
-    assert_eq!(gaps(&world).verdict(), Verdict::Gaps);
+    assert_eq!(gaps(&world).verdict(), Completeness::Gaps);
     assert!(open(&world).is_err());
 }
 
@@ -140,7 +144,7 @@ fn an_undated_meta_is_sealed_and_restored_and_its_loss_is_reported() {
     for undated in UNDATED {
         let mut world = log(&[Sealing::AtOnce, undated, undated, Sealing::AtOnce, undated]);
         assert_eq!(timeline(&world).archive().catalog().seals.losses, []);
-        assert_eq!(gaps(&world).verdict(), Verdict::Proven);
+        assert_eq!(gaps(&world).verdict(), Completeness::Proven);
         assert_eq!(open(&world).unwrap(), "");
         world
             .run(&[Step::Read(Reader::Restore, Time::End)])
@@ -163,13 +167,13 @@ fn a_gap_recorded_for_an_overlooked_undated_meta_closes_only_with_the_counted_fi
             .unwrap();
         assert_eq!(timeline(&world).archive().catalog().seals.losses.len(), 1);
         world.storage.contents().unlisted.clear();
-        assert_eq!(gaps(&world).verdict(), Verdict::Proven);
+        assert_eq!(gaps(&world).verdict(), Completeness::Proven);
 
         let mut other = decode_metadata(&world.storage.contents().objects[&meta].bytes).unwrap();
         other.store_id += 1;
         for wrong in [None, Some(encode_metadata(&other))] {
             world.storage.contents().harm(&meta, wrong);
-            assert_eq!(gaps(&world).verdict(), Verdict::Gaps);
+            assert_eq!(gaps(&world).verdict(), Completeness::Gaps);
             world.storage.contents().repair();
         }
         world.run(&[Step::Write(66), Step::Flush]).unwrap();
@@ -546,7 +550,7 @@ fn a_lost_or_damaged_seal_makes_its_time_unknown_and_a_snapshot_follows() {
     for wrong in [Some(Vec::new()), Some(cut), Some(flipped), None] {
         world.storage.contents().harm(&part, wrong.map(Into::into));
         assert!(open(&world).unwrap().contains(SEALS_DIR));
-        assert_eq!(gaps(&world).verdict(), Verdict::Unknown);
+        assert_eq!(gaps(&world).verdict(), Completeness::Unknown);
         assert_eq!(state(&world), (Grade::Unproven, true));
     }
 
@@ -670,7 +674,10 @@ fn thirty_days_of_flushes_are_opened_in_at_most_100_requests() {
 
     world.storage.contents().requests = 0;
     let report = gaps(&world);
-    assert_eq!((report.verdict(), report.metas), (Verdict::Proven, 14_401));
+    assert_eq!(
+        (report.verdict(), report.metas),
+        (Completeness::Proven, 14_401)
+    );
     let requests = world.storage.contents().requests;
     assert!(requests <= 100, "{requests}");
 }

@@ -19,13 +19,16 @@ fn task(name: &str, state: TaskState) -> TaskStatus {
         checkpoint: Some(ago(20)),
         lag_seconds: Some(20.0),
         has_flushed: Some(true),
-        archive: ArchiveState {
-            recoverable: Some(RecoverableReport {
-                from: ago(90_000),
-                to: ago(20),
-                needs_full_copy: false,
-            }),
-            ..ArchiveState::default()
+        condition: TaskCondition {
+            archive: ArchiveState {
+                recoverable: Some(RecoverableReport {
+                    from: ago(90_000),
+                    to: ago(20),
+                    needs_full_copy: false,
+                }),
+                ..ArchiveState::default()
+            },
+            ..TaskCondition::default()
         },
         ..TaskStatus::new(name, ago(90_000).tso, state)
     }

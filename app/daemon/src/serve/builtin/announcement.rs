@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use pitr_cluster::etcd::{EtcdError, Lease, op};
+use pitr_cluster::etcd::{EtcdError, Lease, LeasedKey};
 use pitr_foundation::cluster::Cluster;
 use pitr_foundation::cluster::members::{self, Member, coordinator_key};
 use tokio::time::{Instant, sleep};
@@ -30,7 +30,7 @@ pub(super) struct Announcement {
 /// What stands in PD.
 #[derive(Default)]
 struct Published {
-    lease: Option<Lease>,
+    key: Option<LeasedKey>,
     value: Bytes,
 }
 
@@ -42,9 +42,9 @@ impl Announcement {
             () = self.keep(&mut published) => {}
             () = stopped => {}
         }
-        if let Some(lease) = published.lease {
+        if let Some(key) = published.key {
             // The lease ends by itself if this fails.
-            lease.end(LEAVE_TIMEOUT).await;
+            key.lease.end(LEAVE_TIMEOUT).await;
         }
     }
 
@@ -64,8 +64,8 @@ impl Announcement {
 
     async fn publish(&self, published: &mut Published) -> Result<(), EtcdError> {
         let etcd = &self.cluster.etcd;
-        if let Some(lease) = &mut published.lease
-            && !lease.renew().await?
+        if let Some(key) = &mut published.key
+            && !key.lease.renew().await?
         {
             *published = Published::default();
         }
@@ -74,16 +74,13 @@ impl Announcement {
             ..self.me.clone()
         };
         let value = Bytes::from(me.encode());
-        let lease = match &published.lease {
+        let lease = match &published.key {
             Some(_) if published.value == value => return Ok(()),
-            Some(lease) => lease.id(),
-            None => {
-                let granted = Lease::grant(etcd.clone(), LEASE_TTL).await?;
-                published.lease.insert(granted).id()
-            }
+            Some(key) => key.lease.clone(),
+            None => Lease::grant(etcd.clone(), LEASE_TTL).await?,
         };
-        let put = op::put_leased(coordinator_key(&self.me.daemon), value.clone(), lease);
-        etcd.txn(Vec::new(), vec![put]).await?;
+        let name = coordinator_key(&self.me.daemon);
+        published.key = Some(LeasedKey::put(lease, name, value.clone()).await?);
         published.value = value;
         Ok(())
     }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use pitr_authority::election::{BEAT, LEASE};
-use pitr_cluster::etcd::{EtcdClient, EtcdError, compare, op};
+use pitr_cluster::etcd::{EtcdClient, EtcdError, Lease, LeasedKey, compare};
 use pitr_operations::log::job_reports::lock_key;
 use tokio::sync::watch;
 use tokio::task::{AbortHandle, JoinSet};
@@ -54,7 +54,7 @@ impl AssignedJobs {
         let lock = JobLock {
             etcd: self.etcd.clone(),
             key: lock_key(&assignment.task),
-            lease: assignment.lease,
+            lease: Lease::existing(self.etcd.clone(), assignment.lease, LEASE, Instant::now()),
         };
         let is_withdrawn = |roles: &Roles| roles.assignments.get(&uri) != Some(&assignment);
 
@@ -100,19 +100,29 @@ impl AssignedJobs {
 struct JobLock {
     etcd: Arc<EtcdClient>,
     key: String,
-    lease: i64,
+    /// The election renews it.
+    lease: Lease,
 }
 
 impl JobLock {
     /// Returns whether this process holds the lock now.
     async fn acquire(&self, daemon: &str) -> Result<bool, EtcdError> {
         if let Some(found) = self.etcd.get(self.key.as_bytes()).await? {
-            return Ok(found.lease == self.lease);
+            return Ok(found.lease == self.lease.id());
         }
 
-        let absent = compare::absent(self.key.clone());
-        let put = op::put_leased(self.key.clone(), daemon.to_owned(), self.lease);
-        Ok(self.etcd.txn(vec![absent], vec![put]).await?.succeeded)
+        let absent = vec![compare::absent(self.key.clone())];
+        let taking = LeasedKey::put_if(
+            self.lease.clone(),
+            self.key.clone(),
+            daemon.to_owned(),
+            absent,
+        );
+        Ok(taking.await?.is_some())
+    }
+
+    async fn find(&self) -> Result<Option<LeasedKey>, EtcdError> {
+        LeasedKey::find(self.lease.clone(), self.key.clone()).await
     }
 
     /// Also returns if PD has not confirmed the lock for as long as its lease lasts.
@@ -121,8 +131,8 @@ impl JobLock {
         loop {
             sleep(BEAT).await;
             let sent_at = Instant::now();
-            match timeout_at(deadline, self.etcd.get(self.key.as_bytes())).await {
-                Ok(Ok(Some(found))) if found.lease == self.lease => deadline = sent_at + LEASE,
+            match timeout_at(deadline, self.find()).await {
+                Ok(Ok(Some(_))) => deadline = sent_at + LEASE,
                 Ok(Err(_)) if Instant::now() + BEAT < deadline => {}
                 _ => return,
             }
@@ -130,12 +140,9 @@ impl JobLock {
     }
 
     async fn release(&self) -> Result<(), EtcdError> {
-        let found = self.etcd.get(self.key.as_bytes()).await?;
-        if let Some(own) = found.filter(|found| found.lease == self.lease) {
-            let unchanged = compare::unchanged(self.key.clone(), own.mod_revision);
-            let delete = op::delete(self.key.clone());
-            self.etcd.txn(vec![unchanged], vec![delete]).await?;
+        match self.find().await? {
+            Some(own) => own.delete().await,
+            None => Ok(()),
         }
-        Ok(())
     }
 }

@@ -166,11 +166,7 @@ impl RecoveryWindows {
             status.archive_read_at = Some(time::show(time::local_now()));
             status.has_flushed = Some(has_flushed);
             status.copy = copy;
-            status.archive_problem = read.as_ref().err().cloned();
-            if let Ok(read) = read {
-                (status.archive, status.pinned) = (read.facts.state, read.pinned);
-                status.long_term = long_term;
-            }
+            ArchiveReading::record(read, long_term, &mut status.condition);
         });
         Some(LastRead {
             at,

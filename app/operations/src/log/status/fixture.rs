@@ -1,5 +1,7 @@
 //! A task as PD and the stores tell of it, for tests.
 
+use pitr_timeline::recovery_window::ArchiveState;
+
 use super::*;
 
 /// The error that a real TiKV has stored in PD after this outage of its storage.
@@ -39,19 +41,19 @@ pub fn report(lag_seconds: f64, code: Option<&str>) -> Vec<TaskReport> {
         has_keys: Some(true),
         note_of_no_keys: None,
         raw_keys: None,
-        archive: ArchiveState {
-            recoverable: Some(RecoverableReport {
-                from: time::show(Ts::new(1)),
-                to: time::show(Ts::new(7)),
-                needs_full_copy: false,
-            }),
-            ..ArchiveState::default()
+        condition: TaskCondition {
+            archive: ArchiveState {
+                recoverable: Some(RecoverableReport {
+                    from: time::show(Ts::new(1)),
+                    to: time::show(Ts::new(7)),
+                    needs_full_copy: false,
+                }),
+                ..ArchiveState::default()
+            },
+            ..TaskCondition::default()
         },
-        archive_problem: None,
         older_serve: None,
         pending_migration: None,
-        pinned: None,
-        long_term: LongTermStatus::default(),
         restorable: Vec::new(),
         needs_full_copy: None,
         truncated_to: None,
@@ -65,10 +67,7 @@ pub fn report(lag_seconds: f64, code: Option<&str>) -> Vec<TaskReport> {
         last_errors: code.map(last_error).into_iter().collect(),
         extra_pause_information: None,
         lost_history: false,
-        snapshot_problem: None,
-        settings_problem: None,
         hazards: Vec::new(),
-        job_reports: JobReports::default(),
     };
     vec![task]
 }

@@ -23,7 +23,7 @@ use pitr_restore_worker::restore::{KnownFiles, TableSummary, UnchangedFiles, sum
 use pitr_restore_worker::sst::{SstFile, Tables};
 use pitr_restore_worker::target::{Target, TargetError, TargetRegion};
 use pitr_storage::{Payload, Segment, SharedStorage};
-use pitr_timeline::plan::RestorePlan;
+use pitr_timeline::CheckedState;
 use pitr_timeline::snapshot_head::Head;
 use pitr_timeline::volumes_read::is_mark;
 use pitr_timeline::{Timeline, summary};
@@ -50,7 +50,7 @@ pub(crate) struct SnapshotFolder {
 }
 
 impl SnapshotFolder {
-    pub fn new(plan: &RestorePlan, folder: &str, key: Option<DataKey>) -> Self {
+    pub fn new(plan: &CheckedState, folder: &str, key: Option<DataKey>) -> Self {
         SnapshotFolder {
             storage: plan.storage.clone(),
             folder: folder.to_owned(),
@@ -66,7 +66,7 @@ impl SnapshotFolder {
 }
 
 /// Returns the key for a snapshot of `plan`. Fails without one if any of its data is encrypted.
-pub(crate) async fn key_for(plan: &RestorePlan) -> Result<Option<DataKey>, Failure> {
+pub(crate) async fn key_for(plan: &CheckedState) -> Result<Option<DataKey>, Failure> {
     let is_encrypted =
         plan.slices.reads.is_encrypted() || plan.base.iter().any(|base| base.decrypt.is_some());
     let keys = write_keys(plan.storage.as_ref(), plan.env.clock.as_ref(), is_encrypted).await?;
@@ -76,7 +76,7 @@ pub(crate) async fn key_for(plan: &RestorePlan) -> Result<Option<DataKey>, Failu
 /// Returns the head and the file list of a snapshot of `plan`.
 pub(crate) fn metadata(
     timeline: &Timeline,
-    plan: &RestorePlan,
+    plan: &CheckedState,
     files: Vec<File>,
     key: Option<&DataKey>,
 ) -> Result<(Head, SnapshotMeta), Failure> {

@@ -30,7 +30,7 @@ impl Unchanged {
         state: &mut CheckedState,
         options: &RestoreOptions,
     ) -> Result<Self, Failure> {
-        let plan = state.plan_mut();
+        let plan = &mut *state;
         // One that lies elsewhere cannot be referred to.
         let Some(base) = plan
             .base
@@ -47,7 +47,7 @@ impl Unchanged {
             ..base.clone()
         };
         let digests = read_digests(timeline, state, &unchanged, options).await?;
-        state.plan_mut().base = Some(changed);
+        state.base = Some(changed);
         for file in &mut files.files {
             file.name = format!("/{}", unchanged.path_of(file));
         }

@@ -378,7 +378,7 @@ impl Cause<'_> {
                 "--with-snapshot"
             ]
         ];
-        let settings = task.job_reports.job_settings.as_ref();
+        let settings = task.condition.job_reports.job_settings.as_ref();
         // Without this flag, the process would delete nothing.
         let retention = settings
             .and_then(JobSettings::retention)
@@ -391,12 +391,15 @@ impl Cause<'_> {
         let remedy = self
             .storage_fault()
             .map_or("fix the cause", StorageFault::remedy);
-        let has_serve = task.own_state.is_some() || task.job_reports.coordinator.is_some();
+        let has_serve =
+            task.own_state.is_some() || task.condition.job_reports.coordinator.is_some();
         let has_url = settings.is_none_or(|settings| !settings.configured.is_empty());
         let is_refused = self.storage_fault() == Some(StorageFault::Credentials);
         let until_retry: Advice = if is_refused
             && task
+                .condition
                 .settings_problem
+                .as_deref()
                 .is_some_and(is_about_other_credentials)
         {
             "restart `serve` with `--send-credentials-to-tikv`; the log then resumes by itself"
@@ -410,7 +413,7 @@ impl Cause<'_> {
             format!("{remedy}; the log resumes once `serve` runs").into()
         };
         let is_taking_snapshot =
-            task.job_reports.jobs.iter().any(|job| {
+            task.condition.job_reports.jobs.iter().any(|job| {
                 job.name == SNAPSHOT_JOB && job.due_since.is_some() && job.failures == 0
             });
 

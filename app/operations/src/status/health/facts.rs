@@ -9,12 +9,10 @@ use pitr_foundation::cluster::task_state::{self, HeldBy, StateOnStore, TaskOnSto
 use pitr_foundation::time;
 use pitr_timeline::recovery_window::{ArchiveState, RecoveryWindow};
 
+use crate::log::condition::TaskCondition;
 use crate::log::flush_pace::DEFAULT_FLUSH_SECONDS;
-use crate::log::job_reports::JobReports;
-use crate::log::long_term::LongTermStatus;
 use crate::log::status::{StoreError, TaskReport};
 use crate::preflight::hazards::Hazard;
-use crate::retention::pinned::PinnedData;
 use crate::status::sidecar_status::{SidecarStatus, TaskStatus};
 use crate::volumes::logged::VolumeFault;
 
@@ -50,22 +48,17 @@ pub struct TaskFacts<'a> {
     pub(super) held_by: Option<&'a HeldBy>,
     /// Whether PD had a checkpoint before the archive was read; `None` until it was read.
     pub(super) has_flushed: Option<bool>,
-    pub(super) archive: &'a ArchiveState,
     pub(super) window: RecoveryWindow,
-    pub(super) archive_problem: Option<&'a str>,
     pub(super) older_serve: Option<&'a str>,
     pub(super) needs_first_snapshot: bool,
     pub(super) snapshot_problem: Option<&'a str>,
-    pub(super) settings_problem: Option<&'a str>,
-    pub(super) pinned: Option<&'a PinnedData>,
-    pub(super) long_term: &'a LongTermStatus,
-    pub(super) job_reports: &'a JobReports,
+    pub(super) condition: &'a TaskCondition,
 }
 
 impl<'a> TaskFacts<'a> {
     /// Returns whether the checkpoint is older than the flush interval explains.
     pub(super) fn is_stalled(&self) -> bool {
-        let pace = self.job_reports.flush_pace();
+        let pace = self.condition.job_reports.flush_pace();
         let seconds = pace.map_or(DEFAULT_FLUSH_SECONDS, |pace| pace.interval_seconds);
         self.checkpoint_age > Duration::from_secs(2 * seconds) + STALL_MARGIN
     }
@@ -94,17 +87,12 @@ impl<'a> TaskFacts<'a> {
             lag_seconds: task.lag_seconds,
             held_by: task_state::first_blocker(&task.stores),
             has_flushed: Some(task.checkpoint > task.start_ts),
-            archive: &task.archive,
             window: task.archive.window(),
-            archive_problem: task.archive_problem.as_deref(),
             older_serve: task.older_serve.as_deref(),
             needs_first_snapshot: lacks_snapshot(&task.archive)
                 || (task.needs_full_copy == Some(true) && task.archive.snapshots.is_empty()),
             snapshot_problem: task.snapshot_problem.as_deref(),
-            settings_problem: task.settings_problem.as_deref(),
-            pinned: task.pinned.as_ref(),
-            long_term: &task.long_term,
-            job_reports: &task.job_reports,
+            condition: &task.condition,
         }
     }
 
@@ -149,16 +137,11 @@ impl<'a> TaskFacts<'a> {
             },
             held_by: task.held_by.as_ref(),
             has_flushed: task.has_flushed,
-            archive: &task.archive,
             window: task.archive.window(),
-            archive_problem: task.archive_problem.as_deref(),
             older_serve: None,
             needs_first_snapshot: lacks_snapshot(&task.archive),
             snapshot_problem,
-            settings_problem: task.settings_problem.as_deref(),
-            pinned: task.pinned.as_ref(),
-            long_term: &task.long_term,
-            job_reports: &task.job_reports,
+            condition: &task.condition,
         }
     }
 }

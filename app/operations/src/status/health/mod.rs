@@ -8,8 +8,6 @@ use std::cmp::Reverse;
 use std::time::Duration;
 
 use pitr_archive::verdict::Grade;
-use pitr_coordinator::leadership::PauseCause;
-use pitr_foundation::cluster::pause_key::Pause;
 use pitr_foundation::cluster::task_state::{StateOnStore, TaskOnStore, TaskState};
 use pitr_timeline::last_runs::Outcome;
 use pitr_timeline::recovery_window::Defect;
@@ -25,9 +23,6 @@ pub const LAG_LIMIT: Duration = Duration::from_secs(600);
 pub const LOG_OF_BR: &str =
     "BR began this log, and `--retention` could delete what its full backups need";
 
-/// How the coordinator explains the pause with which it repairs a missed event.
-const RELOAD_MESSAGE_END: &str = "this pause ends by itself";
-
 /// Returns all findings about a task. Those that leave it unprotected come first, and a cause precedes its consequences.
 pub fn assess<'a>(task: &'a TaskFacts<'a>, lag_limit: Duration) -> Vec<Cause<'a>> {
     let mut causes = Vec::new();
@@ -39,7 +34,12 @@ pub fn assess<'a>(task: &'a TaskFacts<'a>, lag_limit: Duration) -> Vec<Cause<'a>
         assess_writers(task, &mut causes);
         assess_progress(task, lag_limit, &mut causes);
     }
-    causes.extend(task.settings_problem.map(Cause::SettingsNotApplied));
+    causes.extend(
+        task.condition
+            .settings_problem
+            .as_deref()
+            .map(Cause::SettingsNotApplied),
+    );
     assess_archive(task, &mut causes);
     causes.extend(task.hazards.iter().map(Cause::Unsafe));
     causes.extend(task.volume_fault.map(Cause::VolumeContents));
@@ -73,7 +73,7 @@ fn assess_state<'a>(task: &'a TaskFacts<'a>, causes: &mut Vec<Cause<'a>>) {
         others: task.errors.len() - 1,
     });
     let paused = match task.pause {
-        Some(pause) if is_brief(pause) && !task.is_stalled() => Some(Cause::Reloading),
+        Some(pause) if pause.is_brief() && !task.is_stalled() => Some(Cause::Reloading),
         // The pause only repeats the error.
         Some(pause) if pause.is_error() && failed.is_some() => None,
         Some(pause) => Some(Cause::Paused(Some(pause))),
@@ -81,16 +81,6 @@ fn assess_state<'a>(task: &'a TaskFacts<'a>, causes: &mut Vec<Cause<'a>>) {
     };
     causes.extend(failed);
     causes.extend(paused);
-}
-
-/// Returns whether `serve` has made a pause to let the stores load the task again, and ends it within seconds.
-fn is_brief(pause: &Pause) -> bool {
-    pause.cause() == PauseCause::Renewal
-        || pause.is_error()
-            && pause
-                .message
-                .as_ref()
-                .is_some_and(|why| why.ends_with(RELOAD_MESSAGE_END))
 }
 
 fn assess_writers<'a>(task: &'a TaskFacts<'a>, causes: &mut Vec<Cause<'a>>) {
@@ -158,7 +148,7 @@ fn assess_progress<'a>(task: &'a TaskFacts<'a>, limit: Duration, causes: &mut Ve
 }
 
 fn assess_archive<'a>(task: &'a TaskFacts<'a>, causes: &mut Vec<Cause<'a>>) {
-    let (archive, window) = (task.archive, &task.window);
+    let (archive, window) = (&task.condition.archive, &task.window);
     if let Some(problem) = task.snapshot_problem {
         causes.push(if task.needs_first_snapshot {
             Cause::FirstSnapshotFails(problem)
@@ -166,7 +156,7 @@ fn assess_archive<'a>(task: &'a TaskFacts<'a>, causes: &mut Vec<Cause<'a>>) {
             Cause::SnapshotFails(problem)
         });
     }
-    if let Some(problem) = task.archive_problem {
+    if let Some(problem) = task.condition.archive_problem.as_deref() {
         return causes.push(Cause::UnreadableArchive(problem));
     }
     causes.extend(match (task.has_flushed, window.defect()) {
@@ -212,7 +202,7 @@ fn assess_archive<'a>(task: &'a TaskFacts<'a>, causes: &mut Vec<Cause<'a>>) {
             .map(Cause::BrBackups),
     );
     assess_long_term(task, causes);
-    causes.extend(task.pinned.map(Cause::Pinned));
+    causes.extend(task.condition.pinned.as_ref().map(Cause::Pinned));
     // Not reached if the archive cannot be read, which makes every job fail.
     assess_jobs(task, causes);
 }
@@ -225,20 +215,20 @@ fn is_being_settled(task: &TaskFacts<'_>, defect: &Defect) -> bool {
 }
 
 fn assess_long_term<'a>(task: &'a TaskFacts<'a>, causes: &mut Vec<Cause<'a>>) {
-    let problem = task.long_term.long_term_problem.as_deref();
+    let problem = task.condition.long_term.long_term_problem.as_deref();
     causes.extend(problem.map(Cause::UnreadableStates));
-    if let Some(oldest) = task.long_term.damaged().next() {
-        let count = task.long_term.damaged().count();
+    if let Some(oldest) = task.condition.long_term.damaged().next() {
+        let count = task.condition.long_term.damaged().count();
         causes.push(Cause::DamagedStates { oldest, count });
     }
 }
 
 fn assess_jobs<'a>(task: &'a TaskFacts<'a>, causes: &mut Vec<Cause<'a>>) {
-    let settings = task.job_reports.job_settings.iter();
+    let settings = task.condition.job_reports.job_settings.iter();
     let conflicts = settings.flat_map(|settings| &settings.conflicts);
     causes.extend(conflicts.map(|conflict| Cause::Conflict(conflict)));
     let mut reported = None;
-    for job in &task.job_reports.jobs {
+    for job in &task.condition.job_reports.jobs {
         let has_own_cause = job.name == SNAPSHOT_JOB && task.snapshot_problem.is_some();
         // All jobs of a process that is gone have the same failure.
         let is_repeated = reported.is_some() && reported == job.current_failure();

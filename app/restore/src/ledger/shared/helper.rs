@@ -46,8 +46,8 @@ impl Helper {
         let (etcd, call) = (&self.etcd, &self.call);
         let helped = with_lease(etcd, WORK_LEASE, |lease| async move {
             let backlog = match known {
-                Some(backlog) => backlog.with_lease(lease),
-                None => call.backlog(etcd, lease),
+                Some(backlog) => backlog.with_lease(lease.id()),
+                None => call.backlog(etcd, lease.id()),
             };
             let Some(number) = backlog.take(|_| 1).await?.0.pop() else {
                 return Ok(None);

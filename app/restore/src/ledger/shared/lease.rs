@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use pitr_cluster::etcd::{EtcdClient, Lease};
 use pitr_failure::Failure;
-use tokio::time::sleep;
 
 use super::lost;
 
@@ -15,26 +14,23 @@ const REVOKE_TIMEOUT: Duration = Duration::from_secs(1);
 pub(super) async fn with_lease<T, F>(
     etcd: &Arc<EtcdClient>,
     ttl: Duration,
-    work: impl FnOnce(i64) -> F,
+    work: impl FnOnce(Lease) -> F,
 ) -> Result<T, Failure>
 where
     F: Future<Output = Result<T, Failure>>,
 {
     let lease = Lease::grant(etcd.clone(), ttl).await?;
     let result = tokio::select! {
-        result = Box::pin(work(lease.id())) => result,
-        failure = renew(etcd, lease.id(), ttl / 4) => Err(failure),
+        result = Box::pin(work(lease.clone())) => result,
+        failure = keep_alive(lease.clone(), ttl / 4) => Err(failure),
     };
     lease.end(REVOKE_TIMEOUT).await;
     result
 }
 
 /// Renews a lease until PD reports that it has ended.
-pub(super) async fn renew(etcd: &EtcdClient, lease: i64, interval: Duration) -> Failure {
-    loop {
-        sleep(interval).await;
-        if let Ok(false) = etcd.keep_lease(lease).await {
-            return lost(&format!("lease {lease:x}"));
-        }
-    }
+pub(super) async fn keep_alive(lease: Lease, interval: Duration) -> Failure {
+    let place = format!("lease {:x}", lease.id());
+    lease.keep_alive(interval).await;
+    lost(&place)
 }

@@ -19,14 +19,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use pitr_cluster::etcd::{EtcdClient, MAX_TXN_OPERATIONS, compare, op};
+use pitr_cluster::etcd::{EtcdClient, Lease, LeasedKey, MAX_TXN_OPERATIONS, compare, op};
 use pitr_failure::{Code, Failure};
 use pitr_format::catalog::digest;
 use pitr_foundation::json;
 use serde::{Deserialize, Serialize};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
-use self::lease::{renew, with_lease};
+use self::lease::{keep_alive, with_lease};
 use super::Backlog;
 
 pub use self::helper::Helper;
@@ -84,9 +84,8 @@ impl Owner<'_> {
         let name = format!("{}-{}", &digest(self.archive.as_bytes())[..16], self.job);
         let call = &self.resume_or_begin(&name, parts).await?;
         let working = with_lease(etcd, WORK_LEASE, |lease| async move {
-            let announce = op::put_leased(format!("{CALLS}{name}"), json::encode(call), lease);
-            etcd.txn(Vec::new(), vec![announce]).await?;
-            let backlog = call.backlog(etcd, lease);
+            let backlog = call.backlog(etcd, lease.id());
+            LeasedKey::put(lease, format!("{CALLS}{name}"), json::encode(call)).await?;
             loop {
                 match backlog.take(|_| 1).await? {
                     (taken, _) if !taken.is_empty() => {
@@ -97,9 +96,10 @@ impl Owner<'_> {
                 }
             }
         });
+        let results = Lease::existing(etcd.clone(), call.lease, RESULT_LEASE, Instant::now());
         tokio::select! {
             result = working => result?,
-            failure = renew(etcd, call.lease, WORK_LEASE) => return Err(failure),
+            failure = keep_alive(results, WORK_LEASE) => return Err(failure),
         }
 
         let (done, _) = etcd.get_prefix(call.key("done/").as_bytes()).await?;

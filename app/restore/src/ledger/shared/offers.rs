@@ -7,7 +7,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use pitr_cluster::etcd::{EtcdClient, op};
+use pitr_cluster::etcd::{EtcdClient, LeasedKey};
 use pitr_failure::Failure;
 
 use super::lease::with_lease;
@@ -23,8 +23,8 @@ pub async fn offer(
     stop: impl Future<Output = ()>,
 ) -> Result<(), Failure> {
     with_lease(etcd, OFFER_LEASE, |lease| async move {
-        let announce = op::put_leased(format!("{OFFERS}{lease:x}"), percent.to_string(), lease);
-        etcd.txn(Vec::new(), vec![announce]).await?;
+        let key = format!("{OFFERS}{:x}", lease.id());
+        LeasedKey::put(lease, key, percent.to_string()).await?;
         stop.await;
         Ok(())
     })

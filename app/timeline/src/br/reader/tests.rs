@@ -208,7 +208,7 @@ async fn schemas_and_files_are_read_from_both_layouts_with_and_without_encryptio
             }
             let source = archive.rows(archive.oldest(), BACKUP, vec![row_range(10)], [].into());
             let chosen = source.choose().await.unwrap();
-            assert_eq!(chosen.base().unwrap().decrypt.is_some(), key.is_some());
+            assert_eq!(chosen.base.unwrap().decrypt.is_some(), key.is_some());
         }
     }
 }
@@ -234,7 +234,7 @@ async fn keys_that_a_backup_does_not_cover_are_refused() {
     }
     let mut all = archive.rows(archive.oldest(), END, vec![row_range(10)], [].into());
     let chosen = all.choose().await.unwrap();
-    assert_eq!(chosen.window().start, Some(BACKUP));
+    assert_eq!(chosen.base.unwrap().ts, BACKUP);
     all.keys = KeySelection::Logged;
     assert_eq!(all.open().await.err().unwrap().code, Code::OtherRanges);
 }

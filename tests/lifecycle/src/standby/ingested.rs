@@ -1,32 +1,18 @@
-//! Reads the files of a batch as keys and values, for targets that take transactions instead of files.
+//! Decodes the files that the model of a standby ingests, as a store would read them.
 
 use bytes::Bytes;
 use pitr_format::key::{data_key, decode_prefix, split_versioned};
 use pitr_format::key_version::KeyVersion;
 use pitr_format::write_cf::{WriteType, WriteView};
 use pitr_format::{Cf, EncodedKey};
+use pitr_restore_worker::sst::{SstError, SstFile, SstReader};
 
-use super::{SstError, SstFile, SstReader};
-
-/// Calls `see` with each user key that has a value and its newest value, in ascending order, until it returns false.
-///
-/// `files` are those of one batch, in their order.
-pub fn visit_newest(
+/// Returns the newest version of each key in the files of one batch.
+pub(super) fn newest_versions(
     reader: &dyn SstReader,
     files: &[SstFile],
-    mut see: impl FnMut(Bytes, Bytes) -> bool,
-) -> Result<(), SstError> {
-    visit_newest_versions(reader, files, |version| {
-        version.value.is_none_or(|value| see(version.key, value))
-    })
-}
-
-/// [`visit_newest`] with the timestamps of each key, and with the keys that were deleted.
-pub fn visit_newest_versions(
-    reader: &dyn SstReader,
-    files: &[SstFile],
-    mut see: impl FnMut(KeyVersion) -> bool,
-) -> Result<(), SstError> {
+) -> Result<Vec<KeyVersion>, SstError> {
+    let mut versions = Vec::new();
     let open = |file: &SstFile| reader.open(&file.path, &file.path.with_extension("open"));
     let of = |cf| files.iter().filter(move |file| file.cf == cf);
     let value_tables = of(Cf::Default).map(open).collect::<Result<Vec<_>, _>>()?;
@@ -61,15 +47,13 @@ pub fn visit_newest_versions(
                 }
             };
             let (key, _) = decode_prefix(encoded).map_err(|e| invalid(&e))?;
-            if !see(KeyVersion {
+            versions.push(KeyVersion {
                 key: key.into(),
                 value,
                 start_ts: write.start_ts,
                 commit_ts,
-            }) {
-                return Ok(());
-            }
+            });
         }
     }
-    Ok(())
+    Ok(versions)
 }
