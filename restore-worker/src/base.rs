@@ -2,7 +2,7 @@
 //! writes them for `backup txn`; the log brings what came later.
 //!
 //! A file that is read whole is compared with its SHA-256, the checksums of its blocks, and its counts. One that has a
-//! [summary](crate::restore::KnownFiles) passed those checks earlier, and only the target reads it again.
+//! [summary](crate::restore::known_files::KnownFiles) passed those checks earlier, and only the target reads it again.
 
 use std::sync::Arc;
 

@@ -12,9 +12,9 @@ use pitr_format::key::{TS_LEN, decode_prefix, split_versioned};
 use pitr_format::write_cf::{WriteType, WriteView};
 use pitr_format::{Cf, Ts};
 
-use crate::cut::CutError;
+use crate::cut_error::CutError;
 use crate::expect::Expected;
-use crate::sst::SstError;
+use crate::sst::traits::SstError;
 
 /// The versions of a key that a join selects.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -56,6 +56,7 @@ pub mod base;
 pub mod browse;
 #[doc(hidden)]
 pub mod cut;
+mod cut_error;
 mod cut_points;
 pub mod digest;
 pub mod engine;

@@ -9,9 +9,9 @@ use pitr_format::key::decode_prefix_into;
 use pitr_format::write_cf::{WriteType, WriteView};
 use pitr_format::{Cf, Ts};
 
-use crate::cut::CutError;
+use crate::cut_error::CutError;
 use crate::join::{Join, RecordSink, version};
-use crate::sst::SstError;
+use crate::sst::traits::SstError;
 
 /// A function that is called once for each partition, on a blocking thread. Several partitions are read at a time.
 pub type PartitionVisitor =

@@ -12,13 +12,17 @@ use pitr_archive::verdict::Verdict;
 use pitr_format::{Class, Ts};
 use tokio::sync::mpsc;
 
+use crate::join::Versions;
 use crate::open::start::Start;
 use crate::reader::PartitionVisitor;
-use crate::restore::{
-    KnownFiles, MemoryLedger, Report, RestoreError, RestoreOptions, RestoreSource, SharedRestore,
-    Versions,
-};
-use crate::sst::{SstFactory, Tables};
+use crate::restore::driver::{RestoreSource, SharedRestore};
+use crate::restore::error::RestoreError;
+use crate::restore::known_files::KnownFiles;
+use crate::restore::ledger::MemoryLedger;
+use crate::restore::options::RestoreOptions;
+use crate::restore::report::Report;
+use crate::sst::Tables;
+use crate::sst::traits::SstFactory;
 use crate::target::{Target, TargetError};
 
 /// The size of the records that each partition holds in memory for a visitor.

@@ -202,7 +202,7 @@ mod tests {
             key in "[a-z-]{1,12}",
             place in 0..5usize,
         ) {
-            prop_assume!(!PUBLIC_OPTIONS.contains(&key.as_str()));
+            prop_assume!(!is_public_option(&key, "canary42"));
             let url = match place {
                 0 => format!("s3://b/p?{key}=canary42"),
                 1 => format!("s3://b/p?region=x&{key}=canary42&z=1"),

@@ -8,7 +8,6 @@ use pitr_archive::lineage::{self, History, Lineage, Witness};
 use pitr_archive::open::StandingClaim;
 use pitr_archive::{Archive, ArchiveError};
 use pitr_failure::{Code, Failure, NextCommand, advice};
-use pitr_format::Ts;
 use pitr_format::catalog::{Catalog, CopyState, LogStart, SnapshotEntry, UnloggedChange};
 use pitr_format::claim::{self, Claim};
 use pitr_format::finding::{Finding, FindingKind};
@@ -18,10 +17,10 @@ use pitr_format::object_name::{
     BACKUP_LOCK, BACKUP_META, CHECKPOINT_DIR, COPY_CHECKPOINT_PREFIX, RAW_KEYS, START_PROBE,
     TRUNCATE_SAFEPOINT,
 };
-use pitr_format::{backup_meta, start_probe, truncate_safepoint};
+use pitr_format::{Ts, backup_meta, start_probe, truncate_safepoint};
 use pitr_foundation::storage::is_inside;
 use pitr_foundation::time;
-use pitr_timeline::archive::refuse_lost_ranges;
+use pitr_timeline::catalog::refuse_lost_ranges;
 use pitr_timeline::truncation_point;
 
 use crate::forks;

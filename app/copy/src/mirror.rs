@@ -14,7 +14,7 @@ use pitr_foundation::time;
 use pitr_storage::SharedStorage;
 use pitr_timeline::snapshot_folders::{self, list_path};
 use pitr_timeline::snapshot_head::Head;
-use pitr_timeline::states::{State, store};
+use pitr_timeline::states::{self, State, store};
 use pitr_timeline::{Timeline, last_proof, summary};
 
 use crate::transfer::{Transfer, TransferError, Write, tolerate};
@@ -40,7 +40,7 @@ pub(crate) struct Mirror<'a> {
 
 /// Lists the objects of all snapshots and long-term states.
 pub(crate) async fn sizes(storage: &SharedStorage) -> Result<HashMap<String, u64>, Failure> {
-    let mut sizes = store::sizes(storage).await?;
+    let mut sizes = states::sizes(storage).await?;
     let listed = snapshot_folders::objects(storage).await?.into_iter();
     sizes.extend(listed.map(|listed| (listed.object.path, listed.object.size)));
     Ok(sizes)

@@ -12,7 +12,7 @@ use pitr_format::catalog::{Catalog, SnapshotEntry};
 use pitr_format::object_name::SNAPSHOT_HEAD;
 use pitr_timeline::catalog::describe_snapshot;
 use pitr_timeline::snapshot_folders::{folder_of, is_referring, list_path};
-use pitr_timeline::states::{record, store};
+use pitr_timeline::states::{record_updates, store};
 use pitr_timeline::{Timeline, base};
 
 use crate::checkpoint::missed;
@@ -142,7 +142,7 @@ pub(crate) async fn recover(transfer: &Transfer, pair: &Pair) -> Result<Vec<Dama
         }
     }
     mirror.record(&timeline).await?;
-    record::update_all(&pair.copy, &index).await;
+    record_updates::update_all(&pair.copy, &index).await;
     let states = store::read(&transfer.to).await.unwrap_or_default().states;
     let damage = states.into_iter().filter_map(|state| state.damage);
     let lost: BTreeSet<_> = damage.map(|it| Damage::new(it.object, it.what)).collect();

@@ -307,10 +307,8 @@ pub(crate) async fn changes(
     };
     let mut may_divide = begun.is_none();
     while to > at {
-        let step = match timeline
-            .at(&When::at(to), &KeySelection::Logged, &policy)
-            .await
-        {
+        let source = LogSource::new(timeline, &When::at(to), &KeySelection::Logged, &policy);
+        let step = match source.open().await {
             Err(failure) if is_lacking(&failure) => return Ok(Next::Blocked(failure.one_line())),
             step => step?,
         };

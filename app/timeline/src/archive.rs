@@ -2,7 +2,6 @@
 //! begun. `log start` writes them as BR does (pingcap/tidb `br/pkg/task/stream.go`), `serve` and
 //! `log metadata` read them.
 
-use pitr_archive::Archive;
 use pitr_archive::open::ArchiveInfo;
 use pitr_env::SystemClock;
 use pitr_failure::{Code, Failure};
@@ -71,35 +70,6 @@ pub async fn write_lost_head(
 /// Everything the archive says about itself.
 pub async fn info(storage: &dyn Storage) -> Result<ArchiveInfo, Failure> {
     Ok(ArchiveInfo::read(storage, &SystemClock::new()).await?)
-}
-
-/// Refuses an archive that `log start` began, and that has lost the record of its ranges. Taken for one of BR, it would be restored
-/// without most of its keys.
-pub async fn refuse_lost_ranges(archive: &Archive) -> Result<(), Failure> {
-    let (info, storage) = (&archive.info, archive.storage());
-    let Some(meta) = info
-        .backup_meta
-        .as_ref()
-        .filter(|_| info.start_probe.is_none())
-    else {
-        return Ok(());
-    };
-    // BR writes more fields, and an engine that embeds the library writes no lock.
-    let is_ours = !info.lacks_head()
-        && storage.get(object_name::BACKUP_META).await? == backup_meta::encode(meta)
-        && head(storage, object_name::BACKUP_LOCK).await?;
-    if !is_ours {
-        return Ok(());
-    }
-    let what = "the object is missing, so it is not known which keys the log covers";
-    Err(Failure::new(Code::ArchiveDamaged, what)
-        .at(format!("{} in {}", object_name::START_PROBE, info.uri))
-        .effect("nothing was read or changed")
-        .action(format!(
-            r#"bring the object back from a copy. While the task runs, its coordinator records the ranges again. Otherwise write it with the ranges of the log in hex; for all keys: {{"task":"","start_ts":{},"ranges":[{{"start":"","end":"{}"}}],"empty":false}}"#,
-            meta.start_ts,
-            hex::encode(pitr_foundation::ranges::EVERYTHING_END)
-        )))
 }
 
 /// Claims an empty storage with `backup.lock`. A single writer needs no conditional write for that.
@@ -188,6 +158,6 @@ async fn keep_probe(storage: &SharedStorage, probe: &StartProbe) -> Result<(), F
     Ok(storage.put(object_name::START_PROBE, bytes.into()).await?)
 }
 
-async fn head(storage: &SharedStorage, path: &str) -> Result<bool, Failure> {
+pub(crate) async fn head(storage: &SharedStorage, path: &str) -> Result<bool, Failure> {
     Ok(if_exists(storage.head(path).await)?.flatten().is_some())
 }

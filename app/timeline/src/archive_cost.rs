@@ -11,21 +11,25 @@ use std::time::Duration;
 
 use pitr_archive::Archive;
 use pitr_archive::open::ArchiveInfo;
+use pitr_archive::states::STATES_DIR;
 use pitr_failure::Failure;
 use pitr_format::Ts;
-use pitr_format::object_name::{CHECKPOINT_DIR, META_SUFFIX, MetaName, ROOT_DIR, SNAPSHOTS_DIR};
+use pitr_format::object_name::{
+    CHECKPOINT_DIR, META_SUFFIX, MetaName, ROOT_DIR, SNAPSHOTS_DIR, oldest_change,
+};
 use pitr_foundation::listing::Listing;
 use pitr_foundation::{json, time};
 use pitr_storage::{ObjectInfo, SharedStorage, StorageError};
 use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 
-use super::Timeline;
-use crate::archive::oldest_change;
 use crate::daily_work::{Amounts, DEFAULT_CADENCE, DailyWork};
-use crate::recovery_window::ArchiveFacts;
+use crate::last_cost::{KEPT, Measured, Monthly, StoredBytes};
+use crate::recovery_window::facts::ArchiveFacts;
 use crate::request_rate::{Activity, Writers};
-use crate::states::{KeepPolicy, PolicyChange, STATES_DIR, store};
+use crate::states::policy::{KeepPolicy, PolicyChange};
+use crate::states::store;
+use crate::timeline::Timeline;
 use crate::{base, catalog};
 
 /// How much of the log is measured.
@@ -33,35 +37,10 @@ const MEASURED: Duration = Duration::from_secs(24 * 3600);
 const MONTH: Duration = Duration::from_secs(30 * 24 * 3600);
 /// Folder of what only this program writes.
 const OWN_DIR: &str = "tikv-pitr/";
-/// The last measurement.
-const KEPT: &str = "tikv-pitr/cost.json";
 /// A shorter log says little of a month.
 const SHORTEST: Duration = Duration::from_secs(3600);
 /// In it, snapshots that share files with others.
 const SHARED_SNAPSHOTS_DIR: &str = "tikv-pitr/bases/";
-
-/// Bytes that an archive has now.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct StoredBytes {
-    /// The log.
-    pub log: u64,
-    /// Snapshots.
-    pub snapshots: u64,
-    /// What makes reading faster: sorted parts of the log, copies of metadata.
-    pub indexes: u64,
-    /// Long-term states.
-    #[serde(default)]
-    pub long_term: u64,
-}
-
-/// What an archive costs in 30 days, if its log goes on like this.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct Monthly {
-    /// Bytes that the log adds.
-    pub log_bytes: u64,
-    /// Requests that write or list, which providers price alike. They include the routine work of `serve`.
-    pub write_requests: u64,
-}
 
 /// How well the measured part of the log represents a month.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, JsonSchema)]
@@ -277,19 +256,6 @@ impl ArchiveCost {
     }
 }
 
-/// A measurement, as it is kept.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct Measured {
-    at: u64,
-    stored_bytes: StoredBytes,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    monthly: Option<Monthly>,
-    measured_seconds: u64,
-    /// The log files and metas of that time.
-    #[serde(skip)]
-    log_objects: u64,
-}
-
 impl Measured {
     async fn now(archive: &Archive) -> Result<Self, StorageError> {
         let (since, measured) = measured_time(&archive.info);
@@ -320,29 +286,6 @@ impl Measured {
             measured_seconds: measured.as_secs(),
         })
     }
-}
-
-/// What an archive cost when that was last measured.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct LastCost {
-    /// When that was: once a day.
-    pub at: time::Shown,
-    /// Its size then.
-    pub stored_bytes: StoredBytes,
-    /// What 30 days like the last one add.
-    pub monthly: Monthly,
-}
-
-/// Reads the last measurement, if there was one.
-pub async fn last(storage: &SharedStorage) -> Result<Option<LastCost>, StorageError> {
-    let kept = json::read_result::<Measured>(storage, KEPT).await?;
-    Ok(kept.and_then(|kept| {
-        Some(LastCost {
-            at: time::show(Ts::new(kept.at)),
-            stored_bytes: kept.stored_bytes,
-            monthly: kept.monthly?,
-        })
-    }))
 }
 
 /// Measures and keeps what an archive costs, if nobody has done so for a day and the log is long enough.
@@ -441,6 +384,7 @@ mod tests {
 
     use super::*;
     use crate::fixture;
+    use crate::last_cost::last;
 
     fn at(hour: u64) -> Ts {
         Ts::compose(hour * 3_600_000, 0)

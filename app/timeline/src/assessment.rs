@@ -1,6 +1,6 @@
 //! Proves the whole log of an archive, for `gaps`, `verify data`, `keep` and retention, and records the result.
 
-use pitr_archive::coverage::{self, ProofScope};
+use pitr_archive::coverage::{self, Completeness, ProofScope};
 use pitr_archive::inventory::{Inventory, LastCheck, gaps, lost_metas, tail};
 use pitr_archive::snapshots::Snapshot;
 use pitr_archive::verdict::{self, Cause, Gap, Grade, Origin};
@@ -10,15 +10,19 @@ use pitr_foundation::ranges::RawRange;
 use pitr_foundation::time;
 use pitr_storage::ObjectVersion;
 
-use super::completeness::LogProof;
 use super::last_proof::{self, Look};
-use super::recovery_window::ArchiveFacts;
 use super::states::choice;
-use super::{Timeline, When, doubts, point_in_time, snapshot_folders};
-use crate::states::{damage, losses, store};
+use super::{doubts, point_in_time, snapshot_folders};
+use crate::completeness::proof::LogProof;
+use crate::recovery_window::facts::ArchiveFacts;
+use crate::request::{LogSource, RequestedTime};
+use crate::states::{examination, losses, store};
+use crate::tidb::archived;
 use crate::time_gate::Limit;
-use crate::{Consent, LogSource, RequestedTime, Trust, Warning, tidb};
-use pitr_archive::coverage::Completeness;
+use crate::timeline::Timeline;
+use crate::trust::{Consent, Trust};
+use crate::warning::Warning;
+use crate::when::When;
 
 /// The result of [`assess`].
 pub struct Assessment {
@@ -82,7 +86,7 @@ pub async fn assess(
     .await?;
     gaps::add_proof(&mut inventory.facts, &proof);
     let facts = &mut inventory.facts;
-    Box::pin(tidb::review(timeline, until, facts)).await;
+    Box::pin(archived::review(timeline, until, facts)).await;
     let first = facts
         .origins()
         .next()
@@ -92,7 +96,9 @@ pub async fn assess(
     let mut completeness = LogProof::of(archive, proof, strays, facts, origins).await?;
     let log = completeness.verdict();
     let archive = ArchiveFacts::of(timeline, inventory);
-    completeness.add_other_times(&archive, first);
+    let restorable = archive.window().stretches();
+    let newest_damaged = archive.damaged_snapshots.last();
+    completeness.add_other_times(&archive.inventory.facts, &restorable, newest_damaged, first);
     Ok(Assessment {
         damaged_states: Vec::new(),
         requested: None,
@@ -282,7 +288,7 @@ async fn assess_snapshot(
         _ => return Ok(None),
     };
     let states = Vec::from_iter(opened.long_term().cloned());
-    let examined = damage::examine(timeline, &states).await?;
+    let examined = examination::examine(timeline, &states).await?;
     if let Some(what) = examined.iter().find_map(describe_damage) {
         return Err(Failure::new(Code::ArchiveDamaged, what).at(&timeline.info().uri));
     }
@@ -305,7 +311,7 @@ async fn damaged_states(timeline: &Timeline) -> Result<Vec<String>, Failure> {
     let lost = losses::check(timeline.archive(), &index)
         .err()
         .map(|it| it.what);
-    let examined = damage::examine(timeline, &index.states).await?;
+    let examined = examination::examine(timeline, &index.states).await?;
     Ok(examined
         .iter()
         .filter_map(describe_damage)

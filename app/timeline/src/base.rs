@@ -19,8 +19,8 @@ use pitr_storage::SharedStorage;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::catalog::read_optional;
 use super::snapshot_folders::{self, list_path};
+use crate::snapshot_folders::read_optional;
 
 /// A snapshot from which a restore begins.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
@@ -49,13 +49,6 @@ pub async fn list(archive: &SharedStorage) -> Result<Vec<(Ts, String)>, Failure>
     Ok(snapshot_folders::finished(
         &snapshot_folders::objects(archive).await?,
     ))
-}
-
-/// The time of the newest finished snapshot that a take-over has not disowned.
-pub async fn newest(archive: &SharedStorage) -> Result<Option<Ts>, Failure> {
-    let (opened, listed) = (super::catalog::open(archive).await?, list(archive).await?);
-    let is_own = |(_, folder): &&(Ts, String)| !opened.catalog().is_foreign(folder);
-    Ok(listed.iter().rfind(is_own).map(|(at, _)| *at))
 }
 
 /// Reads the head of a snapshot with which a restore of `log` begins. Without one, a snapshot counts as having all keys, as those of BR do.

@@ -6,27 +6,26 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use bytes::Bytes;
 use pitr_archive::catalog::{LOST_CATALOG_PIN, migrate};
 use pitr_archive::encryption::stored_key_rings;
+use pitr_archive::snapshots::head::Head;
 use pitr_archive::truncation::delete;
 use pitr_archive::{Archive, Env};
 use pitr_failure::{Code, Failure};
-use pitr_format::Ts;
 use pitr_format::catalog::{Catalog, LogStart, RecordedHead, SnapshotEntry, digest};
 use pitr_format::cipher::DataKey;
 use pitr_format::finding::{Finding, FindingKind};
-use pitr_format::object_name::{SNAPSHOT_HEAD, snapshot_file};
+use pitr_format::object_name::{self, SNAPSHOT_HEAD, snapshot_file};
 use pitr_format::snapshot_meta::SnapshotMeta;
 use pitr_format::start_probe::StartProbe;
+use pitr_format::{Ts, backup_meta};
 use pitr_foundation::ranges::RawRange;
-use pitr_storage::{SharedStorage, StorageError, empty_if_oversized};
+use pitr_storage::{SharedStorage, StorageError};
 use tokio::time::timeout;
 
-use super::archive::refuse_lost_ranges;
 use super::snapshot_folders::{self, folder_of, list_path};
-use super::snapshot_head::Head;
 use super::{base, truncation_point, upgrade};
+use crate::snapshot_folders::read_optional;
 
 /// The newest unlogged changes and differences before the start of the log remain. A flush of their time may outlast the truncation, and a copy that lags
 /// must not take it without them.
@@ -370,13 +369,39 @@ pub async fn describe_snapshot(
     }))
 }
 
-/// `None` if the object is missing, or in a tier that cannot be read.
-pub async fn read_optional(
-    storage: &SharedStorage,
-    path: &str,
-) -> Result<Option<Bytes>, StorageError> {
-    match empty_if_oversized(storage.get(path).await) {
-        Err(error) if error.is_not_found() || error.is_archived() => Ok(None),
-        read => read.map(Some),
+/// Refuses an archive that `log start` began, and that has lost the record of its ranges. Taken for one of BR, it would be restored
+/// without most of its keys.
+pub async fn refuse_lost_ranges(archive: &Archive) -> Result<(), Failure> {
+    let (info, storage) = (&archive.info, archive.storage());
+    let Some(meta) = info
+        .backup_meta
+        .as_ref()
+        .filter(|_| info.start_probe.is_none())
+    else {
+        return Ok(());
+    };
+    // BR writes more fields, and an engine that embeds the library writes no lock.
+    let is_ours = !info.lacks_head()
+        && storage.get(object_name::BACKUP_META).await? == backup_meta::encode(meta)
+        && storage.head(object_name::BACKUP_LOCK).await?.is_some();
+    if !is_ours {
+        return Ok(());
     }
+    let what = "the object is missing, so it is not known which keys the log covers";
+    Err(Failure::new(Code::ArchiveDamaged, what)
+        .at(format!("{} in {}", object_name::START_PROBE, info.uri))
+        .effect("nothing was read or changed")
+        .action(format!(
+            r#"bring the object back from a copy. While the task runs, its coordinator records the ranges again. Otherwise write it with the ranges of the log in hex; for all keys: {{"task":"","start_ts":{},"ranges":[{{"start":"","end":"{}"}}],"empty":false}}"#,
+            meta.start_ts,
+            hex::encode(pitr_foundation::ranges::EVERYTHING_END)
+        )))
+}
+
+/// The time of the newest finished snapshot that a take-over has not disowned.
+pub async fn newest(archive: &SharedStorage) -> Result<Option<Ts>, Failure> {
+    let opened = open(archive).await?;
+    let listed = base::list(archive).await?;
+    let is_own = |(_, folder): &&(Ts, String)| !opened.catalog().is_foreign(folder);
+    Ok(listed.iter().rfind(is_own).map(|(at, _)| *at))
 }

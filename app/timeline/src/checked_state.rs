@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use pitr_archive::coverage::Completeness;
 use pitr_archive::snapshots::Snapshot;
 use pitr_archive::snapshots::head::{Head, wanted};
+use pitr_archive::states::State;
 use pitr_archive::verdict::{self, Cause, Facts, Purpose};
 use pitr_failure::restore::{restore_failure, stopped};
 use pitr_failure::{Code, Failure, NextCommand, advice, command};
@@ -25,16 +26,17 @@ use pitr_restore_worker::target::Target;
 use pitr_restore_worker::{Env, Plan, Progress, RestoreError, RestoreOptions};
 use pitr_storage::SharedStorage;
 
-use crate::completeness::LogProof;
+use crate::completeness::proof::LogProof;
 use crate::meanwhile::Watch;
 use crate::request::{RequestedTime, VolumeRename};
 use crate::snapshot_folders::{folder_of, list_path};
-use crate::states::{self, State};
-use crate::tidb::DdlReport;
+use crate::states::examination;
+use crate::summary;
+use crate::tidb::report::DdlReport;
+use crate::timeline::Timeline;
 use crate::trust::{Consent, Trust};
 use crate::volumes_read::VolumesRead;
 use crate::warning::Warning;
-use crate::{Timeline, summary};
 
 /// How a state is read, or written to a target.
 #[derive(Clone, Copy)]
@@ -482,7 +484,7 @@ impl CheckedState {
             return failure;
         }
         if let Some(state) = self.long_term() {
-            let explaining = states::damage::explain(&origin.timeline, state, damage, failure);
+            let explaining = examination::explain(&origin.timeline, state, damage, failure);
             return Box::pin(explaining).await;
         }
         // A backup of BR may be in a folder of the archive, but no other snapshot replaces it.

@@ -1,11 +1,13 @@
 //! What the unit tests of several modules begin with.
 
-use crate::{Timeline, archive};
 use pitr_format::Ts;
 use pitr_format::object_name::checkpoint_path;
 use pitr_format::start_probe::StartProbe;
 use pitr_foundation::ranges::RawRange;
 use pitr_storage::SharedStorage;
+
+use crate::archive;
+use crate::timeline::Timeline;
 
 /// An empty storage.
 pub fn storage() -> SharedStorage {

@@ -1,6 +1,7 @@
 //! Records the losses in the log that a reader finds, so that monitoring stops offering the times that need those objects.
 
 use pitr_archive::Damage;
+use pitr_archive::inventory::LastCheck;
 use pitr_archive::inventory::gaps::{last_dependent_commit, oldest_record, unaffected_until};
 use pitr_archive::open::MetaNames;
 use pitr_archive::verdict::Verdict;
@@ -10,8 +11,8 @@ use pitr_format::catalog::DamagedObject;
 use pitr_format::object_name::{MetaName, oldest_change};
 use pitr_format::sorted_part::SORTED_DIR;
 
-use super::Timeline;
-use super::last_proof::{self, LastCheck, Look};
+use super::last_proof::{self, Look};
+use crate::timeline::Timeline;
 
 impl Timeline {
     /// `failure` has another code if a truncation has removed the object.

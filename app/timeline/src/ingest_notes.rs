@@ -20,7 +20,6 @@ use pitr_storage::SharedStorage;
 use pitr_storage::cloud::CloudAccess;
 
 use super::catalog;
-use crate::base;
 
 /// A log whose archive has a note of the restore.
 pub struct NotedLog {
@@ -144,6 +143,6 @@ pub async fn snapshot_wanted(
         return Ok(None);
     }
     let last = notes.iter().filter_map(|note| note.end).max();
-    let newest = base::newest(archive).await?;
+    let newest = catalog::newest(archive).await?;
     Ok(last.filter(|last| newest.is_none_or(|newest| newest < *last)))
 }

@@ -166,7 +166,7 @@ async fn is_in_catalog(base: &Base, folder: &str, log: &Archive) -> Result<bool,
     if recorded.list_digest.is_none() {
         return Ok(false);
     }
-    let list = catalog::read_optional(&base.storage, &list_path(&base.folder)).await?;
+    let list = snapshot_folders::read_optional(&base.storage, &list_path(&base.folder)).await?;
     Ok(list.is_some_and(|list| recorded.decode_list(&list).is_ok()))
 }
 

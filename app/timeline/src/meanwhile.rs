@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use pitr_archive::Archive;
 use pitr_archive::open::truncated_to;
+use pitr_archive::states::STATES_DIR;
 use pitr_env::SystemClock;
 use pitr_failure::{Advice, Code, Failure, advice, command};
 use pitr_format::Ts;
@@ -16,7 +17,6 @@ use pitr_storage::SharedStorage;
 use super::references::References;
 use super::running::{Standing, running};
 use crate::snapshot_folders::{self, folder_of, list_path};
-use crate::states::STATES_DIR;
 
 /// The state of an archive when a command began to read it.
 #[derive(Clone)]

@@ -23,13 +23,13 @@ use pitr_restore_worker::sst::Tables;
 use tokio::sync::OnceCell;
 
 use crate::checked_state::{CheckedState, LogState, Provenance};
-use crate::completeness::LogProof;
+use crate::completeness::proof::LogProof;
 use crate::meanwhile::Watch;
 use crate::open_failure::{self, of_hook};
-use crate::recovery_window::DamagedSnapshot;
-use crate::request::{KeySelection, LogSource, Policy, RequestedTime, When};
-use crate::states::{choice, damage};
-use crate::warning::Warning;
+use crate::request::{KeySelection, LogSource, Policy, RequestedTime};
+use crate::states::{choice, examination};
+use crate::warning::{DamagedSnapshot, Warning};
+use crate::when::When;
 use crate::{base, doubts};
 
 /// Less metadata is fetched faster than an entry of a [`PlanCache`] is validated.
@@ -240,7 +240,7 @@ impl<'a> Opener<'a> {
         match &snapshot.long_term {
             Some(state) if failure.code == Code::ArchiveDamaged => {
                 let found = Damage::new(list_path(&state.folder), &failure.what);
-                Box::pin(damage::explain(timeline, state, &found, failure)).await
+                Box::pin(examination::explain(timeline, state, &found, failure)).await
             }
             _ => failure,
         }

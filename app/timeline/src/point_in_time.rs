@@ -9,7 +9,7 @@ use pitr_foundation::time::Point;
 use pitr_restore_worker::open;
 
 use crate::open_failure::describe;
-use crate::request::When;
+use crate::when::When;
 
 /// Returns [`Facts::latest`], or explains why there is no such time.
 pub fn latest(archive: &Archive, facts: &Facts) -> Result<Ts, Failure> {

@@ -23,7 +23,8 @@ use pitr_foundation::cluster::{Cluster, flush};
 use pitr_foundation::time::{self, Point};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::{When, lineage};
+use crate::lineage;
+use crate::when::When;
 
 /// Without PD, a log that ends longer ago counts as ended. By default, stores flush at least every 3 minutes.
 const MAX_RUNNING_LAG: Duration = Duration::from_secs(5 * 60);
@@ -275,7 +276,7 @@ mod tests {
     use pitr_storage::{SharedStorage, StorageErrorKind};
 
     use super::*;
-    use crate::{catalog, fixture, holds};
+    use crate::{catalog, fixture, holds, pinning};
 
     const LIMIT: Duration = Duration::from_secs(240);
     const HOUR_MS: u64 = 3_600_000;
@@ -351,7 +352,7 @@ mod tests {
             assert_eq!(pins().await, 1);
             present.wait(at, LIMIT).await.map(drop)
         };
-        let kept = holds::keep_ahead(&archive, "upgrade", present.at, wait).await;
+        let kept = pinning::keep_ahead(&archive, "upgrade", present.at, wait).await;
         assert_eq!(kept.unwrap_err().code, Code::ArchiveBehind);
         assert_eq!(pins().await, 0);
     }
@@ -372,7 +373,7 @@ mod tests {
                 present.wait(at, LIMIT).await.map(drop)
             };
 
-            let kept = holds::keep_ahead(&archive, "accident", present.at, wait).await;
+            let kept = pinning::keep_ahead(&archive, "accident", present.at, wait).await;
 
             assert!(kept.is_err());
             let pins = holds::list(&current().await).await.unwrap();
@@ -400,7 +401,7 @@ mod tests {
             present.wait(at, LIMIT).await.map(drop)
         };
 
-        let kept = holds::keep_ahead(&archive, "accident", present.at, wait).await;
+        let kept = pinning::keep_ahead(&archive, "accident", present.at, wait).await;
 
         assert!(kept.is_err());
         let pins = holds::list(&current().await).await.unwrap();

@@ -5,6 +5,7 @@ use pitr_archive::catalog::LOST_CATALOG_PIN;
 use pitr_archive::coverage::{self, Coverage, ProofScope};
 use pitr_archive::encryption::stored_key_rings;
 use pitr_archive::open::truncated_to;
+use pitr_archive::snapshots::head as snapshot_head;
 use pitr_archive::{Archive, Damage};
 use pitr_failure::Failure;
 use pitr_format::catalog::CATALOG_DIR;
@@ -12,10 +13,11 @@ use pitr_format::object_name::{SNAPSHOT_HEAD, START_PROBE, TRUNCATE_SAFEPOINT};
 use pitr_format::{Ts, start_probe, truncate_safepoint, ts};
 use pitr_foundation::time;
 
-use super::catalog::{read_optional, reconcile, record_if_writable};
+use super::catalog::{reconcile, record_if_writable};
 use super::snapshot_folders::list_path;
 use super::truncation_point::has_objects_before;
-use super::{base, holds, running, snapshot_head};
+use super::{base, holds, running};
+use crate::snapshot_folders::read_optional;
 
 /// Finds the objects that the catalog stands in for, and writes them again where that is possible.
 /// Returns a warning for each.
@@ -200,15 +202,15 @@ pub async fn close_filled_gaps(archive: Archive) -> Result<Archive, Failure> {
 
 #[cfg(test)]
 mod tests {
+    use pitr_archive::snapshots::SnapshotState;
+    use pitr_archive::snapshots::head::Head;
     use pitr_format::catalog::Catalog;
     use pitr_format::key_ring::KeyRing;
     use pitr_format::snapshot_meta::SnapshotMeta;
     use pitr_storage::SharedStorage;
 
     use super::*;
-    use crate::base::SnapshotState;
     use crate::catalog::{maintain, open, publish_snapshot, record};
-    use crate::snapshot_head::Head;
     use crate::{fixture, snapshot_folders};
 
     const AT: Ts = Ts::compose(5_000_000, 0);

@@ -1,51 +1,15 @@
 //! What a reader asks of a [`Timeline`]: the time, the keys, and the risks that its user accepts.
 
-use pitr_format::Ts;
 use pitr_foundation::ranges::RawRange;
-use pitr_foundation::time::{self, Point};
-use pitr_restore_worker::open::{Begin, Time};
+use pitr_foundation::time::Point;
+use pitr_restore_worker::open::Begin;
 use pitr_restore_worker::rewrite::Rewrite;
 use pitr_volume::ranges::{SEPARATOR, range_of};
 use serde::{Deserialize, Serialize};
 
-use super::{Consent, Timeline};
-
-/// A point in time as it was given. The default is the latest one that can be restored.
-#[derive(Clone, Debug, Default)]
-pub struct When {
-    /// The latest one if `None`.
-    pub point: Option<Point>,
-    /// For times such as `-10m`.
-    pub now: Ts,
-}
-
-impl When {
-    /// Exactly this one.
-    pub fn at(ts: Ts) -> Self {
-        When::given(Some(Point::Tso(ts)))
-    }
-
-    /// Returns the time, unless it depends on where the archive ends.
-    pub fn fixed(&self) -> Option<Ts> {
-        self.point.as_ref()?.resolve(self.now, None).ok()
-    }
-
-    /// Returns it as the library takes it.
-    pub fn time(&self) -> Time {
-        match &self.point {
-            Some(Point::Instant(physical)) => Time::Millisecond(*physical),
-            _ => self.fixed().map_or(Time::Latest, Time::At),
-        }
-    }
-
-    /// A relative one counts back from the clock of this machine.
-    pub fn given(point: Option<Point>) -> Self {
-        When {
-            point,
-            now: time::local_now(),
-        }
-    }
-}
+use crate::timeline::Timeline;
+use crate::trust::Consent;
+use crate::when::When;
 
 /// How the point in time was given. A relative one resolves to another time when the command is repeated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -134,7 +98,7 @@ pub struct Policy {
     pub accept_gaps: bool,
     /// Read although the files of a destroyed JuiceFS volume come back among those of its successor.
     pub accept_destroyed: bool,
-    /// Succeed although the data is unproven. See [`Trust`](crate::Trust).
+    /// Succeed although the data is unproven. See [`Trust`](crate::trust::Trust).
     pub accept_doubts: bool,
     /// The reader cannot mix up the files of two JuiceFS volumes, so a replaced one is not refused. This accepts no loss.
     pub ignores_volumes: bool,

@@ -6,7 +6,7 @@ use pitr_foundation::time;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::CheckedState;
+use crate::checked_state::CheckedState;
 
 /// What a restore to some moment reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

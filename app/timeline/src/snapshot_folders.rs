@@ -1,11 +1,12 @@
 //! Reads and publishes the file lists in the [folders of snapshots](pitr_archive::snapshots::folders).
 
+use bytes::Bytes;
 pub use pitr_archive::snapshots::folders::*;
 use pitr_failure::{Code, Failure};
 use pitr_format::cipher::DataKey;
 use pitr_format::snapshot_files;
 use pitr_format::snapshot_meta::{self, SnapshotMeta};
-use pitr_storage::{SharedStorage, StorageErrorKind};
+use pitr_storage::{SharedStorage, StorageError, StorageErrorKind, empty_if_oversized};
 
 /// Reads the list of the files of a finished snapshot in an archive.
 pub async fn read_list(storage: &SharedStorage, folder: &str) -> Result<SnapshotMeta, Failure> {
@@ -50,5 +51,16 @@ pub async fn publish(
             }
         }
         written => Ok(written.map(|()| true)?),
+    }
+}
+
+/// `None` if the object is missing, or in a tier that cannot be read.
+pub async fn read_optional(
+    storage: &SharedStorage,
+    path: &str,
+) -> Result<Option<Bytes>, StorageError> {
+    match empty_if_oversized(storage.get(path).await) {
+        Err(error) if error.is_not_found() || error.is_archived() => Ok(None),
+        read => read.map(Some),
     }
 }

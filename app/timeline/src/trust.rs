@@ -15,9 +15,9 @@ use pitr_archive::verdict::{Cause, Gap, Grade, Verdict};
 use pitr_failure::{Code, Exit, Failure, advice, command};
 use pitr_format::catalog::UnloggedKind;
 
-use crate::completeness::LogProof;
+use crate::completeness::proof::LogProof;
 use crate::doubts;
-use crate::tidb::DdlReport;
+use crate::tidb::report::DdlReport;
 
 /// The risks that a user has accepted.
 #[derive(Clone, Copy, Debug, Default)]
@@ -58,7 +58,7 @@ impl Deref for Trust {
 
 impl Trust {
     /// Applies the rule to a verdict that is not refused; a snapshot that belongs to no log has no `archive`. Readers use
-    /// [`CheckedState::trust`](crate::CheckedState::trust).
+    /// [`CheckedState::trust`](crate::checked_state::CheckedState::trust).
     pub fn of(verdict: Verdict, archive: Option<&Archive>, consent: Consent) -> Self {
         let uri = archive.map_or("", |archive| &archive.info.uri);
         let doubt = verdict

@@ -2,13 +2,15 @@
 
 use std::fmt;
 
+use pitr_archive::snapshots::Snapshot;
 use pitr_failure::Advice;
 use pitr_format::Ts;
 use pitr_format::catalog::UnloggedChange;
-use pitr_foundation::time;
+use pitr_foundation::time::{self, Shown};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 
 use crate::doubts;
-use crate::recovery_window::DamagedSnapshot;
 use crate::states::report::CONTENTS_NOTICE;
 
 /// What the user of a state has to know.
@@ -89,5 +91,23 @@ impl From<&Warning> for Advice {
             Warning::StaleCheckpoint(advice) => advice.clone(),
             other => other.to_string().into(),
         }
+    }
+}
+
+/// A snapshot that no restore can begin with.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct DamagedSnapshot {
+    /// Its moment.
+    pub at: Shown,
+    /// What is missing or damaged.
+    pub what: String,
+}
+
+impl DamagedSnapshot {
+    pub(crate) fn of(snapshot: &Snapshot) -> Option<Self> {
+        Some(DamagedSnapshot {
+            at: time::show(snapshot.at),
+            what: snapshot.damage()?.to_owned(),
+        })
     }
 }

@@ -3,6 +3,7 @@
 use futures::future::BoxFuture;
 use pitr_archive::Archive;
 use pitr_archive::plan::JudgedPlan;
+use pitr_archive::verdict::Grade;
 
 use super::choice::{choose, choose_as_requested};
 use super::error::OpenError;
@@ -27,6 +28,10 @@ pub fn open<'a>(
         let quick_plan = hook.quick_plan(&start).await?;
         let error = match prove(start, quick_plan, request, hook).await {
             Ok(state) => return Ok(state),
+            // A reader that tolerates inexact data would use this log, so no other reader may get other data.
+            Err(OpenError::Refused(gap, state)) if state.verdict().grade == Grade::Inexact => {
+                return Err(OpenError::Refused(gap, state));
+            }
             Err(error) => error,
         };
         let alternatives = [avoided, request.as_long_term(archive)];

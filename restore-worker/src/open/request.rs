@@ -12,7 +12,7 @@ use super::error::OpenError;
 use crate::base::Base;
 use crate::sst::Tables;
 
-/// The arguments of [`open`](super::open).
+/// The arguments of [`open`](crate::open::proof::open).
 #[derive(Clone)]
 pub struct Request {
     /// The point in time.

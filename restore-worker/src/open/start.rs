@@ -8,7 +8,7 @@ use pitr_format::Ts;
 
 use crate::base::Base;
 
-/// The result of [`choose`](super::choose). Nothing of the log has been proven yet.
+/// The result of [`choose`](crate::open::choice::choose). Nothing of the log has been proven yet.
 pub struct Start {
     /// The archive. Its checkpoint is raised if [`Start::is_extended`].
     pub archive: Archive,

@@ -8,7 +8,8 @@ use bytes::{Buf, Bytes};
 use pitr_proto::backup;
 
 use super::slice_index::SliceIndex;
-use super::{Partition, PartitionIndex, assign_files};
+use super::{PartitionIndex, assign_files};
+use crate::partition::histogram::Partition;
 
 /// Length and checksum at the end.
 const TAIL: usize = 12;
@@ -81,14 +82,14 @@ impl PartitionIndex {
 
 #[cfg(test)]
 mod tests {
+    use pitr_archive::merge::{FLOOR, SortError};
+    use pitr_archive::plan::Slice;
     use pitr_budget::MemoryBudget;
     use pitr_format::Cf;
     use pitr_proto::backup::DataFileInfo;
 
     use super::*;
     use crate::partition::slice_index::SliceIndexBuilder;
-    use pitr_archive::merge::{FLOOR, SortError};
-    use pitr_archive::plan::Slice;
 
     #[test]
     fn a_kept_index_is_the_same_and_one_with_a_changed_byte_is_refused() {

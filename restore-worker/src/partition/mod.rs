@@ -4,10 +4,11 @@
 //! read for each. They are cut where few do, as the archive's metadata says. So the changes of a busy region stay in one
 //! partition, which is sorted on disk if it has to be.
 
-mod histogram;
+pub(crate) mod file_keys;
+pub(crate) mod histogram;
 mod kept_index;
 mod slice_index;
-mod snapshot_blocks;
+pub(crate) mod snapshot_blocks;
 
 use std::path::Path;
 
@@ -20,7 +21,11 @@ use pitr_format::{EncodedKey, EncodedRange};
 use pitr_proto::backup::File;
 
 use crate::base::Base;
-use crate::restore::{Inputs, RestoreError, RestoreOptions, WAIT_FOR_MEMORY, lost};
+use crate::partition::file_keys::{file_bytes, keys_of};
+use crate::restore::error::{RestoreError, lost};
+use crate::restore::inputs::Inputs;
+use crate::restore::options::RestoreOptions;
+use crate::restore::shares::WAIT_FOR_MEMORY;
 use histogram::KeyHistogram;
 pub use histogram::Partition;
 pub(crate) use slice_index::SlicePosition;
@@ -57,7 +62,7 @@ impl PartitionIndex {
         })
     }
 
-    /// Prepares a stored result of [`index_for_lookups`](crate::restore::SharedRestore::index_for_lookups) for reading by block again.
+    /// Prepares a stored result of [`index_for_lookups`](crate::restore::driver::SharedRestore::index_for_lookups) for reading by block again.
     pub async fn open_blocks(&mut self, base: Option<&Base>, options: &RestoreOptions) {
         self.blocks = SnapshotBlocks::open(base, options).await;
     }
@@ -136,28 +141,11 @@ pub(crate) fn cut(inputs: Inputs<'_>, bytes: u64, blocks: &SnapshotBlocks) -> Ve
     histogram.cut(bytes.max(histogram.total() / MAX_PARTITIONS).max(1))
 }
 
-/// The keys that a file of a snapshot says it has.
-pub(crate) fn keys_of(file: &File) -> EncodedRange {
-    let encode = |key: &Bytes| {
-        if key.is_empty() {
-            Bytes::new()
-        } else {
-            EncodedKey::encode(key).into_bytes()
-        }
-    };
-    EncodedRange::new(encode(&file.start_key), encode(&file.end_key))
-}
-
 /// The keys that a slice says it has, encoded; `None` if its bounds are no keys.
 pub(crate) fn keys_of_slice(slice: &Slice) -> Option<EncodedRange> {
     let (start, end) = (&slice.info.start_key, &slice.info.end_key);
     let (start, end) = (encoded_key(start)?, encoded_key(end)?);
     Some(EncodedRange::new(start, behind(&end)))
-}
-
-/// Bytes of keys and values in a file, as far as its metadata says.
-pub(crate) fn file_bytes(file: &File) -> u64 {
-    file.size.max(file.total_bytes)
 }
 
 /// A versioned key without its ts, if it is one.

@@ -8,9 +8,9 @@ use pitr_archive::table_file::TableFile;
 use pitr_format::{EncodedKey, EncodedRange};
 use pitr_proto::backup::File;
 
-use super::{file_bytes, keys_of};
 use crate::base::Base;
-use crate::restore::RestoreOptions;
+use crate::partition::file_keys::{file_bytes, keys_of};
+use crate::restore::options::RestoreOptions;
 
 /// Smaller files are read whole.
 const MIN_FILE_BYTES: u64 = 1 << 20;

@@ -7,10 +7,11 @@ use pitr_archive::table_file::TableFile;
 use pitr_proto::backup::File;
 
 use super::base_files::cf_of;
-use super::load::{Loader, Selection};
-use super::{RestoreError, lost};
+use super::load::Loader;
 use crate::base::Base;
-use crate::partition::keys_of;
+use crate::partition::file_keys::keys_of;
+use crate::restore::error::{RestoreError, lost};
+use crate::restore::selection::Selection;
 
 impl Loader<'_> {
     /// Also returns whether all blocks could be added. Otherwise the caller reads the whole file, whose SHA-256 decides whether it is

@@ -11,7 +11,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::base_files::cf_of;
 use super::file_groups::FileGroup;
-use super::load::Loader;
+use super::options::RestoreOptions;
 use crate::base::Base;
 
 /// Bits for hashes of keys. A region has at most some million keys, so few share a bit.
@@ -46,13 +46,13 @@ pub(super) struct ChangedTable {
 impl ChangedKeys {
     /// Reads the indexes of the files. They can be damaged, or of an engine with other tables.
     pub async fn open(
-        loader: &Loader<'_>,
+        options: &RestoreOptions,
         base: &Base,
         groups: &[FileGroup<'_>],
     ) -> Result<Self, FetchError> {
-        let opening = groups.iter().map(|group| open_group(loader, base, group));
+        let opening = groups.iter().map(|group| open_group(options, base, group));
         let opening: Vec<_> = opening.collect();
-        let groups = futures::stream::iter(opening).buffered(loader.options.fetches.max(1));
+        let groups = futures::stream::iter(opening).buffered(options.fetches.max(1));
         Ok(ChangedKeys {
             hashes: KeyHashes::default(),
             groups: groups.try_collect().await?,
@@ -104,11 +104,11 @@ impl KeyHashes {
 }
 
 async fn open_group(
-    loader: &Loader<'_>,
+    options: &RestoreOptions,
     base: &Base,
     group: &FileGroup<'_>,
 ) -> Result<ChangedGroup, FetchError> {
-    let tables = group.files().map(|file| open_table(loader, base, file));
+    let tables = group.files().map(|file| open_table(options, base, file));
     Ok(ChangedGroup {
         keys: group.keys(),
         tables: try_join_all(tables).await?,
@@ -116,18 +116,13 @@ async fn open_group(
 }
 
 async fn open_table(
-    loader: &Loader<'_>,
+    options: &RestoreOptions,
     base: &Base,
     file: &File,
 ) -> Result<ChangedTable, FetchError> {
-    let (storage, clock) = (base.storage.as_ref(), loader.options.env.clock.as_ref());
+    let (storage, clock) = (base.storage.as_ref(), options.env.clock.as_ref());
     let object = base.path_of(file);
-    let opening = TableFile::open_object(
-        storage,
-        clock,
-        base.object_of(file),
-        loader.options.attempts,
-    );
+    let opening = TableFile::open_object(storage, clock, base.object_of(file), options.attempts);
     let opened = opening.await?;
     Ok(ChangedTable {
         cf: cf_of(file, &object)?,
@@ -167,8 +162,8 @@ mod tests {
     use pitr_format::table::TableError;
 
     use super::*;
-    use crate::sst::SstFactory as _;
     use crate::sst::rocks::RocksSstFactory;
+    use crate::sst::traits::SstFactory as _;
 
     fn key(number: u32) -> Vec<u8> {
         EncodedKey::encode(&number.to_be_bytes())

@@ -7,9 +7,10 @@ use pitr_format::EncodedRange;
 
 use super::known_files::KnownFiles;
 use super::progress::Progress;
-use super::{Inputs, RestoreOptions, target_ranges};
 use crate::join::Versions;
 use crate::partition::PartitionIndex;
+use crate::restore::inputs::{Inputs, target_ranges};
+use crate::restore::options::RestoreOptions;
 
 /// A restore whose partitions are known.
 pub(super) struct Context<'a> {

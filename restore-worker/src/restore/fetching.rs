@@ -12,10 +12,12 @@ use tokio::sync::{Mutex, Semaphore};
 
 use super::base_files::check_file;
 use super::upload::copy_keys;
-use super::{Progress, RestoreError, RestoreOptions};
 use crate::base::Base;
-use crate::partition::keys_of;
+use crate::partition::file_keys::keys_of;
 use crate::regions;
+use crate::restore::error::RestoreError;
+use crate::restore::options::RestoreOptions;
+use crate::restore::progress::Progress;
 use crate::sst::SstFile;
 use crate::target::{Target, TargetError, TargetRegion};
 

@@ -9,13 +9,14 @@ use pitr_format::{Class, EncodedRange};
 use pitr_proto::backup::File;
 
 use super::base_files::{cf_of, download};
-use super::{RestoreError, RestoreOptions, lost};
 use crate::base::Base;
 use crate::engine::Engine;
+use crate::restore::error::{RestoreError, lost};
+use crate::restore::options::RestoreOptions;
 use crate::sst::SstFile;
 use crate::target::{EngineTarget, Target, TargetError, TargetRegion};
 
-/// It takes only whole files, so the restore must use [`KnownFiles::exclusive`](super::KnownFiles::exclusive).
+/// It takes only whole files, so the restore must use [`KnownFiles::exclusive`](crate::restore::known_files::KnownFiles::exclusive).
 pub struct FetchingEngine<E> {
     engine: Arc<E>,
     target: EngineTarget<E>,

@@ -5,7 +5,7 @@ use pitr_format::EncodedRange;
 use pitr_format::sha256::Sha256;
 use pitr_proto::backup::File;
 
-use crate::partition::{file_bytes, keys_of};
+use crate::partition::file_keys::{file_bytes, keys_of};
 
 /// Files that share keys: those of one region, one for each column family.
 pub(super) struct FileGroup<'a> {

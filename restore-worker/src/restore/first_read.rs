@@ -5,29 +5,14 @@
 
 use std::path::Path;
 
-use pitr_archive::damage::Damage;
-use pitr_archive::merge::Tag;
-use pitr_format::digest::ScanDigest;
-use pitr_format::{Cf, Ts};
-use pitr_proto::backup::File;
-
-use super::RestoreError;
-use super::base_files::unreadable;
-use super::changed_keys::{ChangedKeys, KeyHashes, encoded};
+use super::changed_keys::ChangedKeys;
 use super::file_groups::FileGroup;
 use super::known_files::Content;
-use super::load::{Loader, Selection};
-use super::summarize::{TableSummary, has_one_write_file, read_checked};
-use crate::sst::SstTable;
-
-/// The state of the pass over the files of one partition.
-pub(super) struct FirstRead {
-    changed: KeyHashes,
-    /// The time of the snapshot.
-    ts: Ts,
-    /// One for each file that was read.
-    tables: Vec<TableSummary>,
-}
+use super::load::Loader;
+use super::summarize::has_one_write_file;
+use crate::restore::error::RestoreError;
+use crate::restore::known_files::TableSummary;
+use crate::restore::selection::{FirstRead, Selection};
 
 impl Loader<'_> {
     /// Reads the log and the files. Returns how many records the log had, and the content of each group; `None` if a group has unusual
@@ -61,36 +46,5 @@ impl Loader<'_> {
         };
         let contents: Option<Vec<_>> = groups.iter().map(content_of).collect();
         Ok(contents.map(|contents| (selection, log_records, contents)))
-    }
-}
-
-impl FirstRead {
-    /// Summarizes the next file, and adds its old versions to `selection`.
-    pub fn add_table(
-        &mut self,
-        selection: &mut Selection,
-        table: &dyn SstTable,
-        cf: Cf,
-        file: &File,
-        object: &str,
-    ) -> Result<(), RestoreError> {
-        let (watched_keys, mut pushed) = (selection.watched_keys, Ok(()));
-        let select = |key: &[u8], value: &[u8], pair: &ScanDigest| {
-            if let Some(observer) = &selection.observer {
-                observer(cf, key, value);
-            }
-            if pushed.is_ok() && self.changed.contains(encoded(key)) {
-                pushed = match cf {
-                    Cf::Write => selection.sorters.write.push(key, Tag::Reference, value),
-                    Cf::Default => selection.push_old_value(key, pair),
-                };
-            }
-        };
-        let summary = read_checked(table, cf, file, self.ts, watched_keys, select)
-            .map_err(|error| unreadable(object, &error))?
-            .map_err(|what| Damage::new(object, what))?;
-        pushed?;
-        self.tables.push(summary);
-        Ok(())
     }
 }

@@ -16,10 +16,14 @@ use pitr_format::{Class, EncodedRange, Ts};
 use tokio::sync::mpsc;
 
 use super::progress::ExpectedPart;
-use super::{Progress, Report, RestoreError, RestoreOptions, lost};
-use crate::cut::{Batch, CutError, CutOptions, Cutter};
+use crate::cut::{Batch, CutOptions, Cutter};
+use crate::cut_error::CutError;
 use crate::join::{FetchedRecords, Join, SortedRecords, Tally, Versions};
 use crate::regions::{self, RegionTable};
+use crate::restore::error::{RestoreError, lost};
+use crate::restore::options::RestoreOptions;
+use crate::restore::progress::Progress;
+use crate::restore::report::Report;
 use crate::sst::SstFile;
 use crate::target::{Target, TargetError, TargetRegion};
 

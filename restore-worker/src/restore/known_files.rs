@@ -19,11 +19,11 @@ use pitr_format::record::{RecordIter, append_record};
 use pitr_format::sha256::Sha256;
 use pitr_proto::backup::File;
 
-use super::Report;
 use super::file_groups::FileGroup;
 use super::progress::Observer;
-use super::summarize::TableSummary;
 use crate::join::Tally;
+use crate::restore::base_files::TableSums;
+use crate::restore::report::Report;
 
 const HEAD: &[u8] = b"tikv-pitr files 2\n";
 const HEAD_1: &[u8] = b"tikv-pitr files 1\n";
@@ -226,7 +226,7 @@ impl KnownFiles {
         );
     }
 
-    /// Like [`KnownFiles::add_written`], with the results of [`summarize_table`](super::summarize_table) for each of the files.
+    /// Like [`KnownFiles::add_written`], with the results of [`summarize_table`](crate::restore::summarize::summarize_table) for each of the files.
     pub fn add_summarized(&self, files: &[File], tables: &[TableSummary]) {
         if let Some(content) = TableSummary::join(tables) {
             self.add_files(files, content);
@@ -339,6 +339,40 @@ impl KnownFiles {
         let contents = each.collect::<Option<_>>()?;
         self.was_used.store(true, Relaxed);
         Some(contents)
+    }
+}
+
+/// What one file contributes to a summary.
+#[derive(Clone, Debug)]
+pub struct TableSummary {
+    /// Its digests and counts.
+    pub sums: TableSums,
+    pub(super) watched: WatchedRecords,
+    /// The versioned keys of the values that its write records refer to.
+    pub(super) referenced: RecordDigest,
+    /// The versioned keys of the values that it has.
+    pub(super) values: RecordDigest,
+    /// Whether it has nothing but one plain put for each key. Otherwise readers may not see all of its values.
+    pub(super) is_plain: bool,
+}
+
+impl TableSummary {
+    /// The content of a group with these files; `None` if only a restore can determine it.
+    pub(super) fn join(tables: &[TableSummary]) -> Option<Content> {
+        let mut content = Content {
+            records: RecordDigest::default(),
+            visible: ScanDigest::default(),
+            watched: WatchedRecords::EMPTY,
+        };
+        let (mut referenced, mut values) = (RecordDigest::default(), RecordDigest::default());
+        for table in tables {
+            content.records.merge(&table.sums.records);
+            content.visible.merge(&table.sums.scan);
+            content.watched.append(&table.watched);
+            referenced.merge(&table.referenced);
+            values.merge(&table.values);
+        }
+        (referenced == values && tables.iter().all(|table| table.is_plain)).then_some(content)
     }
 }
 

@@ -7,9 +7,9 @@ use parking_lot::Mutex;
 use pitr_format::EncodedRange;
 use tokio::sync::Notify;
 
-use super::Report;
 use super::progress::ExpectedPart;
-use crate::partition::Partition;
+use crate::partition::histogram::Partition;
+use crate::restore::report::Report;
 use crate::target::TargetError;
 
 /// A partition that the target has.

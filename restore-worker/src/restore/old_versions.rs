@@ -17,8 +17,9 @@ use pitr_format::table::TableError;
 
 use super::changed_keys::{ChangedKeys, ChangedTable, KeyHashes, encoded};
 use super::file_groups::FileGroup;
-use super::load::{Loader, Selection};
-use super::{RestoreError, lost};
+use super::load::Loader;
+use crate::restore::error::{RestoreError, lost};
+use crate::restore::selection::Selection;
 
 impl Loader<'_> {
     /// Gets ready for reading only old versions of the files. `None` if all of the files have to be read.
@@ -29,7 +30,7 @@ impl Loader<'_> {
         let Some(base) = self.inputs.base.filter(|base| !base.is_locked()) else {
             return Ok(None);
         };
-        match ChangedKeys::open(self, base, groups).await {
+        match ChangedKeys::open(self.options, base, groups).await {
             Ok(changed) => Ok(Some(changed)),
             Err(FetchError::Damage(damage)) => {
                 tracing::debug!(%damage, "the whole file is read");

@@ -11,13 +11,16 @@ use super::ledger::RestoredPartition;
 use super::load::{Loaded, Loader};
 use super::partition_write::PartitionWriter;
 use super::progress::Progress;
+use super::room;
 use super::shares::Division;
 use super::upload::UPLOADS_AT_A_TIME;
-use super::{Inputs, RestoreError, RestoreOptions, room};
 use crate::base::Base;
 use crate::join::Versions;
 use crate::partition::PartitionIndex;
 use crate::reader::PartitionVisitor;
+use crate::restore::error::RestoreError;
+use crate::restore::inputs::Inputs;
+use crate::restore::options::RestoreOptions;
 use crate::target::Target;
 
 /// A size of regions that no partition reaches, because these targets have only one.

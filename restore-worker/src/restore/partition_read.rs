@@ -8,9 +8,10 @@ use tokio::sync::mpsc::UnboundedSender;
 use super::context::Context;
 use super::ledger::RestoredPartition;
 use super::load::Loaded;
-use super::{Report, RestoreError, lost};
 use crate::join::{Join, SortedRecords, Tally};
 use crate::reader::{PartitionReader, PartitionVisitor};
+use crate::restore::error::{RestoreError, lost};
+use crate::restore::report::Report;
 
 /// The counts and digests of the records that a visitor was offered.
 pub(super) struct Visited {

@@ -23,12 +23,13 @@ use super::ledger::RestoredPartition;
 use super::load::Loaded;
 use super::progress::ExpectedPart;
 use super::version_chunks::send_versions;
-use super::{Report, RestoreError, lost};
 use crate::base::Base;
 use crate::cut::CutOptions;
 use crate::cut_points::cut_points;
 use crate::join::{SortedRecords, Tally};
 use crate::regions::RegionTable;
+use crate::restore::error::{RestoreError, lost};
+use crate::restore::report::Report;
 use crate::target::Target;
 
 /// Delivers partitions to a target.

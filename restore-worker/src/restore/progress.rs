@@ -1,14 +1,16 @@
 //! Counters that a caller reads while a restore runs.
 
 use std::fmt;
-use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64};
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 use pitr_format::digest::ScanDigest;
 use pitr_format::{Cf, Class};
 
-use super::{Partition, Report};
+use crate::partition::histogram::Partition;
+use crate::restore::report::Report;
 use crate::target::TargetError;
 
 /// What the restore is doing.

@@ -140,6 +140,15 @@ impl fmt::Display for Report {
     }
 }
 
+/// What a [`SharedRestore`] did.
+#[derive(Clone, Debug, Default)]
+pub struct Outcome {
+    /// Numbers and digests.
+    pub report: Report,
+    /// Records that were left out because of newer versions.
+    pub superseded: u64,
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -5,7 +5,8 @@ use std::path::Path;
 
 use rustix::fs::statvfs;
 
-use super::{RestoreError, RestoreOptions};
+use crate::restore::error::RestoreError;
+use crate::restore::options::RestoreOptions;
 
 /// Refuses a directory that cannot hold `bytes` bytes of records, sorted and as SST files.
 pub(super) fn check(dir: &Path, bytes: u64, options: &RestoreOptions) -> Result<(), RestoreError> {

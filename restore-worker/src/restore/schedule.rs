@@ -1,26 +1,22 @@
 //! Decides which partitions of a restore are read and written next, several at a time.
 
-use std::path::Path;
 use std::pin::pin;
-use std::sync::Arc;
 
 use futures::future::{FusedFuture, try_join_all};
 use futures::stream::{FuturesOrdered, FuturesUnordered};
 use futures::{FutureExt, StreamExt};
 use pitr_budget::Reservation;
-use pitr_format::EncodedRange;
 use tokio::sync::mpsc;
 
 use super::context::Context;
 use super::ledger::{Ledger, RestoredPartition};
 use super::load::{Loaded, Loader};
 use super::partition_write::PartitionWriter;
-use super::{
-    Inputs, Outcome, Progress, Report, RestoreError, RestoreOptions, Stage, target_ranges,
-};
-use crate::join::Versions;
-use crate::partition::PartitionIndex;
 use crate::reader::PartitionVisitor;
+use crate::restore::error::RestoreError;
+use crate::restore::inputs::Inputs;
+use crate::restore::progress::Stage;
+use crate::restore::report::{Outcome, Report};
 use crate::target::Target;
 
 /// Where the records of each partition go.

@@ -8,7 +8,9 @@ use pitr_archive::merge::FLOOR;
 use pitr_budget::Reservation;
 use pitr_env::within;
 
-use super::{Inputs, RestoreError, RestoreOptions};
+use crate::restore::error::RestoreError;
+use crate::restore::inputs::Inputs;
+use crate::restore::options::RestoreOptions;
 
 /// How long a restore waits for others to give memory back before it begins.
 pub(crate) const WAIT_FOR_MEMORY: Duration = Duration::from_secs(120);
@@ -99,7 +101,7 @@ mod tests {
 
     #[tokio::test]
     async fn two_restores_with_one_budget_leave_room_for_a_request() {
-        let options = RestoreOptions::rocks(std::env::temp_dir(), crate::Env::default());
+        let options = RestoreOptions::rocks(std::env::temp_dir(), pitr_env::Env::default());
         let budget = &options.env.budget;
         let division = Division::new(budget.limit() / 2, 2, 1 << 20);
         let (first, _second) = (

@@ -9,45 +9,13 @@ use pitr_proto::backup::File;
 use super::base_files::{TableSums, compare, read_file, scratch_of, sums_of};
 use super::changed_keys::encoded;
 use super::file_groups::FileGroup;
-use super::known_files::{Content, KeyFilter, KnownFiles, WatchedRecords};
-use super::{RestoreError, RestoreOptions};
+use super::known_files::{KeyFilter, KnownFiles, WatchedRecords};
 use crate::base::Base;
-use crate::partition::keys_of;
-use crate::sst::{SstError, SstTable};
-
-/// What one file contributes to a summary.
-#[derive(Clone, Debug)]
-pub struct TableSummary {
-    /// Its digests and counts.
-    pub sums: TableSums,
-    watched: WatchedRecords,
-    /// The versioned keys of the values that its write records refer to.
-    referenced: RecordDigest,
-    /// The versioned keys of the values that it has.
-    values: RecordDigest,
-    /// Whether it has nothing but one plain put for each key. Otherwise readers may not see all of its values.
-    is_plain: bool,
-}
-
-impl TableSummary {
-    /// The content of a group with these files; `None` if only a restore can determine it.
-    pub(super) fn join(tables: &[TableSummary]) -> Option<Content> {
-        let mut content = Content {
-            records: RecordDigest::default(),
-            visible: ScanDigest::default(),
-            watched: WatchedRecords::EMPTY,
-        };
-        let (mut referenced, mut values) = (RecordDigest::default(), RecordDigest::default());
-        for table in tables {
-            content.records.merge(&table.sums.records);
-            content.visible.merge(&table.sums.scan);
-            content.watched.append(&table.watched);
-            referenced.merge(&table.referenced);
-            values.merge(&table.values);
-        }
-        (referenced == values && tables.iter().all(|table| table.is_plain)).then_some(content)
-    }
-}
+use crate::partition::file_keys::keys_of;
+use crate::restore::error::RestoreError;
+use crate::restore::known_files::TableSummary;
+use crate::restore::options::RestoreOptions;
+use crate::sst::traits::{SstError, SstTable};
 
 /// Reads a file of a new snapshot, for [`KnownFiles::add_summarized`].
 pub fn summarize_table(
@@ -139,7 +107,7 @@ pub fn unsummarized(files: &[File], known: &KnownFiles) -> Vec<Vec<File>> {
         .collect()
 }
 
-/// Checks a group of files as [`check_base`](super::check_base) does, one at a time, and adds it to `known`. A group with unusual records
+/// Checks a group of files as [`check_base`](crate::restore::base_files::check_base) does, one at a time, and adds it to `known`. A group with unusual records
 /// is not added, so restores continue to read it.
 pub async fn summarize(
     base: &Base,

@@ -12,8 +12,9 @@ use pitr_archive::table_file::TableFile;
 use pitr_format::key::{DATA_PREFIX, decode_prefix};
 
 use super::file_groups::FileGroup;
-use super::{Inputs, RestoreOptions};
 use crate::base::Base;
+use crate::restore::inputs::Inputs;
+use crate::restore::options::RestoreOptions;
 
 /// Bounds the requests before the first partition is read.
 const MAX_GROUPS: usize = 256;

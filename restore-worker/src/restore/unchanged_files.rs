@@ -5,10 +5,10 @@ use pitr_archive::plan::Plan;
 use pitr_format::EncodedRange;
 use pitr_proto::backup::File;
 
-use super::RestoreError;
 use super::file_groups::FileGroup;
 use crate::base::Base;
 use crate::partition::keys_of_slice;
+use crate::restore::error::RestoreError;
 
 /// See the module.
 #[derive(Debug, Default, PartialEq)]

@@ -8,10 +8,12 @@ use pitr_format::{Cf, EncodedRange};
 use pitr_proto::backup::File;
 
 use super::base_files::{read_file, scratch_of};
-use super::{RestoreError, RestoreOptions};
 use crate::base::Base;
-use crate::cut::CutError;
-use crate::sst::{SstError, SstFactory, SstFile, SstTable, SstWriter};
+use crate::cut_error::CutError;
+use crate::restore::error::RestoreError;
+use crate::restore::options::RestoreOptions;
+use crate::sst::traits::{SstError, SstFactory, SstTable};
+use crate::sst::{SstFile, SstWriter};
 
 /// Files that are on the disk at a time, each with its copy. When a store cannot fetch, most partitions in progress need some.
 pub(super) const UPLOADS_AT_A_TIME: usize = 4;

@@ -11,13 +11,13 @@ use pitr_format::Class;
 use pitr_format::key_version::KeyVersion;
 use tokio::sync::mpsc;
 
-use super::RestoreError;
 use super::context::Context;
 use super::partition_read::Visited;
-use crate::cut::CutError;
+use crate::cut_error::CutError;
 use crate::join::SortedRecords;
 use crate::reader::PartitionVisitor;
 use crate::regions::RegionTable;
+use crate::restore::error::RestoreError;
 use crate::target::{Target, TargetRegion, VersionInput};
 
 /// A chunk becomes one Raft entry. A larger version is sent alone.

@@ -25,7 +25,6 @@ use pitr_format::{Cf, EncodedRange};
 use pitr_proto::import_sstpb::{ApplyRequest, KvMeta, Range, RewriteRule};
 use pitr_proto::kvrpcpb::Context;
 
-use super::Shared;
 use super::cache::CachedSlice;
 use super::destination::Destination;
 use super::error::{ImportError, Reading};
@@ -34,6 +33,7 @@ use super::renamed_key::require_encoded;
 use super::slices::SliceReader;
 use crate::engine::{EngineCf, EngineOp};
 use crate::filter::without_rollback_marks;
+use crate::service::shared::Shared;
 
 /// Set in `txn_source` of what a log restore writes, so that TiCDC ignores it (tikv/tikv#19657).
 const TXN_SOURCE_RESTORE: u64 = 1 << 16;

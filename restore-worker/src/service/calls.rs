@@ -12,9 +12,10 @@ use pitr_proto::import_sstpb::{
 };
 
 use super::destination::Destination;
-use super::download::{self, Form};
 use super::policy::Transfer;
-use super::{Shared, apply, upload};
+use super::{apply, download, upload};
+use crate::service::download::request::Form;
+use crate::service::shared::Shared;
 
 /// A failure for which the response has no field. TiKV sends these with the gRPC status `UNKNOWN`.
 #[derive(Debug, thiserror::Error)]

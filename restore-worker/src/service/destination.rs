@@ -8,10 +8,10 @@ use pitr_proto::import_sstpb::{MultiIngestRequest, SstMeta};
 use pitr_proto::kvrpcpb::Context;
 use pitr_proto::metapb::{Region, RegionEpoch};
 
-use super::host::{ImportHost, RegionError, WriteFailure};
-pub use super::ingest::ingest_checked;
-use super::{ImportDir, ImportError, check_store, ingest};
+use super::host::RegionError;
 use crate::engine::EngineOp;
+use crate::service::error::ImportError;
+use crate::service::import_dir::ImportDir;
 use crate::sst::Tables;
 
 /// A file that is ready to be ingested.
@@ -43,7 +43,7 @@ pub trait Destination: Send + Sync + 'static {
     /// Writes changes that are sorted by column family and key. Of two changes of one key, the later one counts.
     fn write_changes(&self, context: &Context, changes: &[EngineOp]) -> Result<(), ImportError>;
 
-    /// Ingests files of the import directory, usually with [`ingest_checked`].
+    /// Ingests files of the import directory, usually with [`ingest_checked`](crate::service::ingest::ingest_checked).
     fn ingest_files(
         &self,
         dir: &ImportDir,
@@ -55,39 +55,4 @@ pub trait Destination: Send + Sync + 'static {
 
     /// Called when import mode begins, ends or expires.
     fn mode_changed(&self, _import: bool) {}
-}
-
-impl<H: ImportHost> Destination for H {
-    fn check_region(&self, context: &Context) -> Result<Region, RegionError> {
-        check_store(self, context)?;
-        self.region(context)
-    }
-
-    fn epoch_of(&self, region_id: u64) -> Option<RegionEpoch> {
-        self.region_epoch(region_id)
-    }
-
-    fn sst_tables(&self) -> Tables {
-        self.tables()
-    }
-
-    fn write_changes(&self, context: &Context, changes: &[EngineOp]) -> Result<(), ImportError> {
-        self.write(context, changes)
-            .map_err(|failure| match failure {
-                WriteFailure::Region(error) => ImportError::Region(error),
-                WriteFailure::Engine(error) => ImportError::Engine(error.to_string()),
-            })
-    }
-
-    fn ingest_files(
-        &self,
-        dir: &ImportDir,
-        request: &MultiIngestRequest,
-    ) -> Result<(), RegionError> {
-        ingest::multi_ingest(self, dir, request)
-    }
-
-    fn mode_changed(&self, import: bool) {
-        self.import_mode(import);
-    }
 }

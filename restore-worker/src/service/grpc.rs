@@ -5,8 +5,9 @@ use pitr_proto::import_sstpb as pb;
 use pitr_proto::import_sstpb::import_sst_server::{ImportSst, ImportSstServer};
 use tonic::{Request, Response, Status, Streaming};
 
+use super::ImportService;
 use super::destination::Destination;
-use super::{CallError, ImportService};
+use crate::service::calls::CallError;
 
 /// TiKV does not limit what it receives; senders of SST files use a few MiB a message.
 const MAX_MESSAGE: usize = 64 << 20;

@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use pitr_proto::{errorpb, kvrpcpb::Context, metapb};
+use pitr_proto::kvrpcpb::Context;
+use pitr_proto::{errorpb, metapb};
 use pitr_storage::cloud::CloudAccess;
 
 use super::import_dir::ImportDir;
@@ -90,4 +91,24 @@ pub enum WriteFailure {
     Region(RegionError),
     /// The engine failed.
     Engine(EngineError),
+}
+
+/// The region error of a context that names another store; TiKV tests it first.
+pub(super) fn check_store<H: ImportHost>(
+    host: &H,
+    context: &pitr_proto::kvrpcpb::Context,
+) -> Result<(), RegionError> {
+    let mine = host.store_id();
+    let asked = context.peer.as_ref().map_or(0, |peer| peer.store_id);
+    if asked == mine {
+        return Ok(());
+    }
+    Err(Box::new(errorpb::Error {
+        message: format!("to store id {asked}, mine {mine}"),
+        store_not_match: Some(errorpb::StoreNotMatch {
+            request_store_id: asked,
+            actual_store_id: mine,
+        }),
+        ..errorpb::Error::default()
+    }))
 }

@@ -9,13 +9,16 @@ use pitr_format::Cf;
 use pitr_format::key::{TS_LEN, data_key};
 use pitr_proto::errorpb;
 use pitr_proto::import_sstpb::{MultiIngestRequest, SstMeta};
-use pitr_proto::metapb::Region;
+use pitr_proto::kvrpcpb::Context;
+use pitr_proto::metapb::{Region, RegionEpoch};
 use tempfile::NamedTempFile;
 
 use super::destination::{Destination, IngestFile};
 use super::host::{ImportHost, RegionError};
 use super::import_dir::{ImportDir, Record, checksum_of};
-use crate::engine::ingest_into;
+use crate::engine::{EngineOp, ingest_into};
+use crate::service::error::ImportError;
+use crate::service::host::{WriteFailure, check_store};
 use crate::sst::Tables;
 
 /// TiKV's words, including their spelling.
@@ -238,4 +241,39 @@ pub(super) fn failed(region_id: u64, what: &dyn std::fmt::Display) -> RegionErro
         message: format!("[region {region_id}] ingest failed: {what}"),
         ..errorpb::Error::default()
     })
+}
+
+impl<H: ImportHost> Destination for H {
+    fn check_region(&self, context: &Context) -> Result<Region, RegionError> {
+        check_store(self, context)?;
+        self.region(context)
+    }
+
+    fn epoch_of(&self, region_id: u64) -> Option<RegionEpoch> {
+        self.region_epoch(region_id)
+    }
+
+    fn sst_tables(&self) -> Tables {
+        self.tables()
+    }
+
+    fn write_changes(&self, context: &Context, changes: &[EngineOp]) -> Result<(), ImportError> {
+        self.write(context, changes)
+            .map_err(|failure| match failure {
+                WriteFailure::Region(error) => ImportError::Region(error),
+                WriteFailure::Engine(error) => ImportError::Engine(error.to_string()),
+            })
+    }
+
+    fn ingest_files(
+        &self,
+        dir: &ImportDir,
+        request: &MultiIngestRequest,
+    ) -> Result<(), RegionError> {
+        multi_ingest(self, dir, request)
+    }
+
+    fn mode_changed(&self, import: bool) {
+        self.import_mode(import);
+    }
 }

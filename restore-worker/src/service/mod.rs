@@ -26,6 +26,7 @@ mod mode;
 pub mod own_rocksdb;
 pub mod policy;
 mod renamed_key;
+pub(crate) mod shared;
 mod slices;
 mod speed;
 mod storages;
@@ -38,60 +39,27 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pitr_env::Env;
-use pitr_proto::errorpb;
 
+use crate::service::shared::Shared;
 use cache::SliceCache;
 pub use calls::{CallError, ImportCalls};
 use destination::Destination;
 pub use error::ImportError;
 pub use host::{ImportHost, RegionError, Replica, WriteFailure};
 pub use import_dir::{ImportDir, ImportDirError};
+pub use ingest::ingest_checked;
 use mode::Mode;
 use policy::{ImportPolicy, Unrestricted};
+pub use shared::ImportLimits;
 use speed::SpeedLimits;
 use storages::Storages;
 
 /// How often caches are looked through (TiKV: the same).
 const TICK: Duration = Duration::from_secs(10);
 
-/// Bounds of the service.
-#[derive(Clone, Debug)]
-pub struct ImportLimits {
-    /// Plaintext bytes of slices that are kept although no call uses them.
-    pub cache_bytes: u64,
-    /// Largest slice, stored or decompressed.
-    pub max_slice_bytes: u64,
-    /// Bytes of changes that are written to the engine at once (TiKV: half of a raft entry).
-    pub write_bytes: usize,
-}
-
-impl Default for ImportLimits {
-    fn default() -> Self {
-        ImportLimits {
-            cache_bytes: 256 << 20,
-            max_slice_bytes: 1 << 30,
-            write_bytes: 4 << 20,
-        }
-    }
-}
-
 /// The gRPC service.
 pub struct ImportService<H> {
     shared: Arc<Shared<H>>,
-}
-
-/// What calls share.
-struct Shared<H> {
-    env: Env,
-    host: Arc<H>,
-    dir: Arc<ImportDir>,
-    policy: Arc<dyn ImportPolicy>,
-    cache: SliceCache,
-    storages: Storages,
-    master_keys: cipher::MasterKeyCache,
-    speed: SpeedLimits,
-    mode: Mode,
-    limits: ImportLimits,
 }
 
 impl<H: ImportHost> ImportService<H> {
@@ -163,49 +131,4 @@ impl<H: Destination> ImportService<H> {
             }
         }
     }
-}
-
-impl<H: Destination> Shared<H> {
-    /// Calls the destination on a blocking thread.
-    async fn blocking<T: Send + 'static>(
-        &self,
-        call: impl FnOnce(&H) -> T + Send + 'static,
-    ) -> Result<T, ImportError> {
-        let host = Arc::clone(&self.host);
-        let result = self.env.unblock(move || call(&host)).await;
-        result.map_err(|e| ImportError::Engine(e.to_string()))
-    }
-
-    async fn sweep_files(&self) {
-        let (dir, host) = (Arc::clone(&self.dir), Arc::clone(&self.host));
-        let now = self.env.clock.wall();
-        let lifetime = self.policy.file_lifetime();
-        let sweep = move || dir.sweep(now, lifetime, |region| host.epoch_of(region));
-        match self.env.unblock(sweep).await {
-            Ok(Ok(0)) => {}
-            Ok(Ok(removed)) => tracing::info!(removed, "import directory swept"),
-            Ok(Err(error)) => tracing::warn!(%error, "import directory not swept"),
-            Err(error) => tracing::warn!(%error, "import directory not swept"),
-        }
-    }
-}
-
-/// The region error of a context that names another store; TiKV tests it first.
-fn check_store<H: ImportHost>(
-    host: &H,
-    context: &pitr_proto::kvrpcpb::Context,
-) -> Result<(), RegionError> {
-    let mine = host.store_id();
-    let asked = context.peer.as_ref().map_or(0, |peer| peer.store_id);
-    if asked == mine {
-        return Ok(());
-    }
-    Err(Box::new(errorpb::Error {
-        message: format!("to store id {asked}, mine {mine}"),
-        store_not_match: Some(errorpb::StoreNotMatch {
-            request_store_id: asked,
-            actual_store_id: mine,
-        }),
-        ..errorpb::Error::default()
-    }))
 }

@@ -10,11 +10,14 @@ use pitr_proto::import_sstpb::MultiIngestRequest;
 use pitr_proto::kvrpcpb::Context;
 use pitr_proto::metapb::{Region, RegionEpoch};
 
-use super::destination::{Destination, ingest_checked};
+use super::destination::Destination;
 use super::ingest::failed;
-use super::{ImportDir, ImportError, RegionError};
 use crate::engine::rocks::RocksEngine;
 use crate::engine::{Engine, EngineOp, ingest_into};
+use crate::service::error::ImportError;
+use crate::service::host::RegionError;
+use crate::service::import_dir::ImportDir;
+use crate::service::ingest::ingest_checked;
 use crate::sst::Tables;
 
 /// Beyond this, the epochs of the regions with the lowest IDs are forgotten.

@@ -9,8 +9,8 @@ use pitr_format::table::block::for_each_value;
 use pitr_format::table::write::TableWriter;
 use pitr_format::table::{DataBlock, FOOTER_LEN, TableError, TableIndex};
 
-use super::{SstBuilder, SstError, SstFactory, SstReader, SstTable};
 use crate::engine::Pair;
+use crate::sst::traits::{SstBuilder, SstError, SstFactory, SstReader, SstTable};
 
 /// Neighboring blocks are read together, up to this many bytes.
 const READ_AHEAD_BYTES: u64 = 256 << 10;

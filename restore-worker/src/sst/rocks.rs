@@ -6,8 +6,9 @@ use pitr_format::Cf;
 use rocksdb::{BlockBasedOptions, ChecksumType, DBCompressionType, Options, SstFileWriter};
 
 use super::collected::Collected;
-use super::{SstBuilder, SstError, SstFactory, table_tail};
+use super::table_tail;
 use crate::engine::EngineOp;
+use crate::sst::traits::{SstBuilder, SstError, SstFactory};
 
 /// The newest table format that the RocksDB 6.29 line inside TiKV opens (tikv/rocksdb
 /// `include/rocksdb/table.h`); the default of newer RocksDB is larger.

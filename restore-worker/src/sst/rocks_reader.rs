@@ -7,8 +7,9 @@ use std::path::{Path, PathBuf};
 
 use rocksdb::{DB, IngestExternalFileOptions, IteratorMode, LogLevel, Options, ReadOptions};
 
-use super::{SstError, SstReader, SstTable, portable};
+use super::portable;
 use crate::engine::Pair;
+use crate::sst::traits::{SstError, SstReader, SstTable};
 
 /// Opens block based tables.
 #[derive(Clone, Copy, Debug, Default)]
@@ -133,9 +134,9 @@ impl Drop for RocksTable {
 
 #[cfg(test)]
 mod tests {
-    use super::super::SstFactory;
     use super::super::rocks::RocksSstFactory;
     use super::*;
+    use crate::sst::traits::SstFactory;
 
     fn table(dir: &Path, entries: u32) -> PathBuf {
         let path = dir.join("a.sst");

@@ -6,8 +6,8 @@ use pitr_foundation::{ranges, time};
 use pitr_timeline::assessment::Assessment;
 use pitr_timeline::completeness::{Interval, LogProof, describe_damage};
 use pitr_timeline::derivation::Derivation;
-use pitr_timeline::doubts;
-use pitr_timeline::recovery_window::{DamagedSnapshot, Stretch as Restorable};
+use pitr_timeline::recovery_window::Stretch as Restorable;
+use pitr_timeline::{DamagedSnapshot, doubts};
 use schemars::JsonSchema;
 use serde::Serialize;
 

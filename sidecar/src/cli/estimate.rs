@@ -240,7 +240,7 @@ fn text(cost: &ArchiveCost) -> String {
 
 #[cfg(test)]
 mod tests {
-    use pitr_timeline::archive_cost::{Monthly, StoredBytes};
+    use pitr_timeline::last_cost::{Monthly, StoredBytes};
     use pitr_timeline::states::KeepPolicy;
 
     use super::*;

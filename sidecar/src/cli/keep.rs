@@ -12,10 +12,9 @@ use pitr_restore_worker::Progress;
 use pitr_storage::SharedStorage;
 use pitr_timeline::holds::{self, Hold};
 use pitr_timeline::present::Present;
-use pitr_timeline::rounded;
 use pitr_timeline::states::report::CONTENTS_NOTICE;
 use pitr_timeline::states::{Name, StateReport, StatesReport, names, store, with_tso};
-use pitr_timeline::{Timeline, When, resolve};
+use pitr_timeline::{Timeline, When, pinning, resolve, rounded};
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -137,9 +136,9 @@ async fn pin(args: &Args, name: &str) -> Outcome {
     let pin = match &present {
         Some(present) => {
             let wait = async |at| args.present.wait(present, at).await;
-            Box::pin(holds::keep_ahead(&archive, name, at, wait)).await?
+            Box::pin(pinning::keep_ahead(&archive, name, at, wait)).await?
         }
-        None => holds::keep(&archive, name, at).await?,
+        None => pinning::keep(&archive, name, at).await?,
     };
     warn_of_meaning(&pin, at);
     show(archive.storage(), args.output, |_| line(&pin)).await

@@ -23,7 +23,7 @@ use pitr_operations::snapshot::derived_snapshot;
 use pitr_operations::verification::data;
 use pitr_proto::backup::BackupMeta;
 use pitr_storage::SharedStorage;
-use pitr_timeline::{Begin, LogSource, When, base, catalog, holds, snapshot_folders};
+use pitr_timeline::{Begin, LogSource, When, base, catalog, holds, pinning, snapshot_folders};
 use prost::Message;
 use serde_json::{Value, json};
 
@@ -242,7 +242,7 @@ impl World {
                 }
                 Command::Keep(name, time) => {
                     let (name, at) = (format!("hold{name}"), self.resolve(time));
-                    holds::keep(&catalog::open(&storage).await?, &name, at).await?;
+                    pinning::keep(&catalog::open(&storage).await?, &name, at).await?;
                     let held = self.model.holds.entry(name).or_insert(at);
                     *held = at.min(*held);
                 }
@@ -258,7 +258,7 @@ impl World {
                         }
                         Ok(())
                     };
-                    Box::pin(holds::keep_ahead(&archive, &name, now, wait)).await?;
+                    Box::pin(pinning::keep_ahead(&archive, &name, now, wait)).await?;
                 }
                 Command::Release(name) => {
                     let name = format!("hold{name}");

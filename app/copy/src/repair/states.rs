@@ -7,9 +7,9 @@ use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
 use pitr_foundation::time;
 use pitr_timeline::states::merging::rename_conflicts;
-use pitr_timeline::states::recovery::{self, Unindexed};
 use pitr_timeline::states::store::{self, INDEX_DIR};
-use pitr_timeline::states::{Index, Period, STATES_DIR, State, losses, record};
+use pitr_timeline::states::unindexed::Unindexed;
+use pitr_timeline::states::{Index, Period, STATES_DIR, State, losses, record, recovery};
 
 use super::{Repair, with_state_in_copy};
 use crate::report::DamageReport;

@@ -224,8 +224,8 @@ impl Board {
             let since = loading.get(&task.name);
             task.loading_seconds = since.map(|since| since.elapsed().as_secs());
             // The archive is asked now and then only; what was published since is in it.
-            if let Some(checkpoint) = &task.checkpoint {
-                task.archive.advance_to(checkpoint);
+            if let Some(checkpoint) = task.checkpoint.clone() {
+                task.archive.advance_to(&checkpoint);
             }
         }
         page

@@ -27,9 +27,7 @@ use pitr_foundation::{storage, time};
 use pitr_storage::cloud::CloudAccess;
 use pitr_storage::{SharedStorage, StorageError};
 use pitr_timeline::Timeline;
-use pitr_timeline::recovery_window::{
-    ArchiveFacts, ArchiveState, RecoverableReport, RecoveryWindow, Stretch,
-};
+use pitr_timeline::recovery_window::{ArchiveFacts, RecoverableReport, RecoveryWindow, Stretch};
 use schemars::JsonSchema;
 use serde::Serialize;
 use tokio::time::{sleep, timeout};

@@ -9,7 +9,7 @@ use pitr_foundation::cluster::Cluster;
 use pitr_foundation::ranges::{self, RawRange};
 use pitr_foundation::storage;
 use pitr_storage::SharedStorage;
-use pitr_timeline::{base, catalog};
+use pitr_timeline::catalog;
 use tokio::time::{sleep, timeout};
 
 use crate::snapshot::request::{self, SnapshotDue};
@@ -32,7 +32,7 @@ pub async fn request_snapshot(
     let now = cluster.now().await?;
     if may_have_records(cluster, affected).await {
         record_loss(archive, now).await?;
-    } else if base::newest(archive).await?.is_none() {
+    } else if catalog::newest(archive).await?.is_none() {
         return Ok(());
     }
     let uri = storage::uri_of_task(&task.info);

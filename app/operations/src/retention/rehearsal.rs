@@ -6,7 +6,7 @@ use pitr_failure::{Code, Exit, Failure, advice, command};
 use pitr_format::Ts;
 use pitr_format::digest::ScanDigest;
 use pitr_foundation::time;
-use pitr_timeline::{Begin, KeySelection, Policy, Timeline, When};
+use pitr_timeline::{Begin, KeySelection, LogSource, Policy, Timeline, When};
 
 use super::choice::Choice;
 use crate::verification::read_back::{Found, SnapshotPart};
@@ -93,9 +93,8 @@ async fn read(
         begin,
         ..Policy::default()
     };
-    let state = timeline
-        .at(&When::at(at), &KeySelection::Logged, &policy)
-        .await?;
+    let source = LogSource::new(timeline, &When::at(at), &KeySelection::Logged, &policy);
+    let state = source.open().await?;
     let digest = replayed_state::digest(&state, temp_dir).await?;
     Ok((state.base.as_ref().map(|base| base.ts), digest))
 }

@@ -13,7 +13,7 @@ use pitr_format::Ts;
 use pitr_foundation::cluster::Cluster;
 use pitr_foundation::json;
 use pitr_storage::SharedStorage;
-use pitr_timeline::base;
+use pitr_timeline::catalog;
 use serde::{Deserialize, Serialize};
 
 /// Where PD keeps that an archive needs a new snapshot.
@@ -68,7 +68,7 @@ pub async fn snapshot_due(
     let Some((due, revision)) = read(cluster, uri).await? else {
         return Ok(None);
     };
-    let newest = base::newest(archive).await?.map(Ts::get);
+    let newest = catalog::newest(archive).await?.map(Ts::get);
     let has_lapsed = due.may_be_ddl && {
         let stored = pitr_archive::catalog::read(archive.as_ref(), &SystemClock::new()).await?;
         stored.catalog.upkeep.index_builds_until.get() >= due.after

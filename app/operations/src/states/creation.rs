@@ -13,7 +13,7 @@ use pitr_foundation::{json, time};
 use pitr_restore_worker::Progress;
 use pitr_timeline::snapshot_folders::{self, list_path};
 use pitr_timeline::snapshot_head::Head;
-use pitr_timeline::states::{Index, State, damage, new_folder, record, store};
+use pitr_timeline::states::{Index, State, damage, new_folder, record_updates, store};
 use pitr_timeline::{CheckedState, LogSource, Timeline, When, summary};
 
 use super::files::{self, Shareable, StateFiles};
@@ -78,7 +78,7 @@ impl Creation<'_> {
                 None => return Ok(None),
             },
         };
-        record::update_all(archive, &after).await;
+        record_updates::update_all(archive, &after).await;
         Ok(after.state(&folder).cloned())
     }
 

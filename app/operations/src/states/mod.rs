@@ -20,7 +20,7 @@ use pitr_archive::{Archive, Damage};
 use pitr_failure::{Code, Failure, advice, command};
 use pitr_format::Ts;
 use pitr_foundation::time;
-use pitr_timeline::states::{Index, State, losses, record, store};
+use pitr_timeline::states::{Index, State, losses, record_updates, store};
 use pitr_timeline::{Timeline, When};
 
 pub use self::creation::create;
@@ -50,7 +50,7 @@ pub async fn release(archive: &Archive, name: &str) -> Result<bool, Failure> {
         Ok(())
     };
     let after = store::update(storage, remove).await?;
-    record::update_all(archive, &after).await;
+    record_updates::update_all(archive, &after).await;
     Ok(true)
 }
 
@@ -78,7 +78,7 @@ pub async fn verify_due(
         others.retain(|state| needs_recheck(state, now));
     }
     let found = verify_with(reader, timeline, &others, now).await?;
-    record::update_all(timeline.archive(), &store::read(timeline.storage()).await?).await;
+    record_updates::update_all(timeline.archive(), &store::read(timeline.storage()).await?).await;
     Ok(found)
 }
 

@@ -219,20 +219,19 @@ fn specific_failure(
 #[cfg(test)]
 mod tests {
     use pitr_authority::history::FORK_CODE;
+    use pitr_failure::Exit;
+    use pitr_foundation::cluster::pause_key::Pause;
+    use pitr_foundation::cluster::task_state::{StateOnStore, TaskState};
+    use pitr_timeline::DamagedSnapshot;
+    use pitr_timeline::last_proof::Hole;
+    use pitr_timeline::last_runs::{Kind, LastRun, Outcome};
+    use pitr_timeline::recovery_window::{Defect, Grade, RecoverableReport, VerdictReport};
 
     use super::*;
     use crate::fixture::on_store;
     use crate::log::job_reports::{JobSettings, JobStatus};
     use crate::log::status::GAP_CODE;
     use crate::log::status::fixture::report;
-    use pitr_failure::Exit;
-    use pitr_foundation::cluster::pause_key::Pause;
-    use pitr_foundation::cluster::task_state::{StateOnStore, TaskState};
-    use pitr_timeline::last_proof::Hole;
-    use pitr_timeline::last_runs::{Kind, LastRun, Outcome};
-    use pitr_timeline::recovery_window::{
-        DamagedSnapshot, Defect, Grade, RecoverableReport, VerdictReport,
-    };
 
     /// A task that runs at two stores, changed.
     fn line(change: impl FnOnce(&mut TaskReport)) -> String {

@@ -10,16 +10,12 @@ use pitr_foundation::cluster::members::StoreStatus;
 use pitr_foundation::cluster::pause_key::Pause;
 use pitr_foundation::cluster::task_state::{HeldBy, MemberTask, TaskState, TikvLog};
 use pitr_foundation::time;
-use pitr_timeline::recovery_window::ArchiveState;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::cluster_findings::ClusterFindings;
 use super::copies::CopyStatus;
 use crate::log::condition::TaskCondition;
-use crate::log::job_reports::JobReports;
-use crate::log::long_term::LongTermStatus;
-use crate::retention::pinned::PinnedData;
 use crate::volumes::logged::VolumeFault;
 
 /// One task on this store.

@@ -21,9 +21,9 @@ use pitr_storage::SharedStorage;
 use pitr_timeline::assessment::{self, Assessment, Content};
 use pitr_timeline::meanwhile::Watch;
 use pitr_timeline::repair::{close_filled_gaps, repair};
-use pitr_timeline::states::recovery::Unindexed;
 use pitr_timeline::states::store::{self, INDEX_DIR};
-use pitr_timeline::states::{Index, STATES_DIR, folder_of, losses, record};
+use pitr_timeline::states::unindexed::Unindexed;
+use pitr_timeline::states::{Index, STATES_DIR, folder_of, losses, record_updates};
 use pitr_timeline::{Timeline, base, latest, snapshot_folders};
 
 use super::snapshots::{SnapshotCheck, SnapshotReader};
@@ -241,7 +241,7 @@ pub async fn check_with_key(
     // Verifying needs no write access.
     match Box::pin(reader.record(&timeline, time::local_now())).await {
         Ok(_) if index.states.is_empty() => {}
-        Ok(_) => record::update_all(archive, &store::read(&storage).await?).await,
+        Ok(_) => record_updates::update_all(archive, &store::read(&storage).await?).await,
         Err(failure) => tracing::info!(reason = failure.one_line(), "the result is not recorded"),
     }
     if let Some(until) = log_until {

@@ -15,7 +15,7 @@ use pitr_format::catalog::Catalog;
 use pitr_format::object_name::{META_DIR, MetaName};
 use pitr_format::seal::{self, SealedMeta};
 use pitr_foundation::time;
-use pitr_timeline::catalog::read_optional;
+use pitr_timeline::snapshot_folders::read_optional;
 use pitr_timeline::{Timeline, base, check_ages};
 use serde::{Deserialize, Serialize};
 

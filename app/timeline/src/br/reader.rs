@@ -14,14 +14,17 @@ use pitr_format::object_name::{BACKUP_META, checkpoint_path};
 use pitr_format::start_probe::StartProbe;
 use pitr_foundation::ranges::{self, RawRange};
 use pitr_foundation::time::{self, Point};
+use pitr_restore_worker::open::Begin;
 use pitr_storage::SharedStorage;
 
 use super::listing::{self, Kind};
 use super::table_backup::{TableBackup, TableBase};
-use super::{Listing, folder_within};
-use crate::{
-    Begin, KeySelection, LogSource, Policy, Timeline, Warning, When, archive, base, point_in_time,
-};
+use crate::br::backups::{Listing, folder_within};
+use crate::request::{KeySelection, LogSource, Policy};
+use crate::timeline::Timeline;
+use crate::warning::Warning;
+use crate::when::When;
+use crate::{archive, base, point_in_time};
 
 /// The folder of the log files, which is not searched for backups.
 const LOG_FOLDER: &str = "v1";
@@ -215,7 +218,7 @@ impl BrArchive {
         }
     }
 
-    /// The rows in some [row ranges](super::row_range) at a point in time. They can be opened only if each range lies in a table or
+    /// The rows in some [row ranges](crate::br::schema::row_range) at a point in time. They can be opened only if each range lies in a table or
     /// partition of the backup, or in one of `new_ids`, of which the caller knows that they had no rows at the time of the backup.
     pub fn rows(
         &self,

@@ -6,10 +6,10 @@
 use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
 
-use crate::open_failure::of_hook;
 use async_trait::async_trait;
 use bytes::Bytes;
 use pitr_archive::snapshots::FileList;
+use pitr_archive::snapshots::head::has_all;
 use pitr_failure::{Code, Exit, Failure};
 use pitr_format::cipher::{DataKey, IV_LEN};
 use pitr_format::object_name::BACKUP_META;
@@ -30,7 +30,7 @@ use super::field_numbers::{
 use super::fields::{Fields, Value};
 use super::header::Header;
 use super::schema::{Schema, row_range};
-use crate::base::has_all;
+use crate::open_failure::of_hook;
 
 /// A longer list of files is read again for each selection of keys.
 const MAX_CACHED_FILES: usize = 50_000;
@@ -355,7 +355,7 @@ impl Entry for backup::Schema {
     }
 }
 
-/// A backup of tables with which a read of rows begins. See [`BrArchive::rows`](super::BrArchive::rows).
+/// A backup of tables with which a read of rows begins. See [`BrArchive::rows`](crate::br::reader::BrArchive::rows).
 #[derive(Clone)]
 pub struct TableBase {
     pub(super) backup: Arc<TableBackup>,

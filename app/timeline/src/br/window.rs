@@ -13,9 +13,11 @@ use pitr_foundation::time::{self, Shown};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{Folder, Kind, Listing, pin};
-use crate::recovery_window::in_words;
-use crate::{Timeline, doubts};
+use super::listing::{Folder, Kind};
+use crate::br::backups::{Listing, pin};
+use crate::doubts;
+use crate::stretches::in_words;
+use crate::timeline::Timeline;
 
 const IN_PATH: &AsciiSet = &CONTROLS.add(b' ').add(b'%').add(b'?').add(b'#');
 const NEW_BACKUP: &str = "run `br backup full` into a new folder below `br-backups`";

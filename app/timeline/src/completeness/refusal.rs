@@ -5,7 +5,7 @@ use pitr_failure::{Code, Failure, NextCommand, advice, command};
 use pitr_foundation::plural::counted;
 use pitr_foundation::time;
 
-use super::LogProof;
+use crate::completeness::proof::LogProof;
 use crate::doubts;
 
 /// Gaps that a message names.

@@ -5,20 +5,23 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pitr_archive::inventory::Inventory;
+use pitr_archive::snapshots::Snapshot;
 use pitr_archive::verdict::{Cause, Facts};
 use pitr_failure::Failure;
 use pitr_format::Ts;
 use pitr_foundation::time;
 
-use super::{ArchiveState, DamagedSnapshot, Pin, RecoverableReport, VerdictReport};
-use crate::base::Snapshot;
-use crate::br::BrWindow;
+use crate::br::window::BrWindow;
 use crate::check_ages::OldestChecks;
 use crate::daily_work::SnapshotInterval;
 use crate::last_proof::{Hole, LastProof, joined};
 use crate::last_runs::{self, Kind, LastRun, Outcome};
+use crate::recovery_window::report::{Pin, VerdictReport};
+use crate::recovery_window::window::{ArchiveState, RecoverableReport};
 use crate::tidb::index_builds;
-use crate::{Timeline, archive_cost, findings};
+use crate::timeline::Timeline;
+use crate::warning::DamagedSnapshot;
+use crate::{findings, last_cost};
 
 /// The state of an archive. Reading it takes no meta, no log file and no SST file.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -38,7 +41,7 @@ impl ArchiveFacts {
         let (inventory, verifications, cost) = tokio::join!(
             timeline.inventory(None),
             last_runs::read(storage),
-            archive_cost::last(storage)
+            last_cost::last(storage)
         );
         let mut facts = ArchiveFacts::of(timeline, inventory?);
         (facts.state.verifications, facts.state.cost) = (verifications?, cost?);
@@ -162,4 +165,47 @@ fn bypasses(facts: &Facts) -> Vec<Hole> {
         .into_iter()
         .map(Hole::from)
         .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use pitr_format::Ts;
+    use pitr_format::ingested::Ingested;
+    use pitr_format::object_name::MIGRATION_DIR;
+
+    use super::*;
+    use crate::{fixture, ingest_notes};
+
+    #[tokio::test]
+    async fn only_restores_of_keys_and_times_of_the_log_bypass_it() {
+        let storage = fixture::log(Ts::new(10), true, ("a".into(), "c".into())).await;
+        fixture::set_checkpoint(&storage, Ts::new(100)).await;
+        let notes = [
+            (["b", "d"], 20, Some(30)),
+            (["b", "c"], 40, None),
+            (["c", "d"], 50, None),
+            (["a", "b"], 5, Some(10)),
+        ];
+        for (at, (keys, begin, end)) in notes.into_iter().enumerate() {
+            let note = Ingested {
+                begin: Ts::new(begin),
+                end: end.map(Ts::new),
+                ranges: vec![(keys[0].into(), keys[1].into())],
+                restore: format!("restore-{at}"),
+            };
+            ingest_notes::store(&storage, &note).await.unwrap();
+        }
+        let times = async || {
+            let timeline = fixture::open(&storage).await;
+            let found = ArchiveFacts::read(&timeline).await.unwrap().state.bypasses;
+            let times = found.iter().map(|hole| (hole.from.tso, hole.to.tso));
+            times.collect::<Vec<_>>()
+        };
+        assert_eq!(times().await, [(20, 30), (40, u64::MAX)]);
+        let unreadable = format!("{MIGRATION_DIR}00000001_00000000000000AB.mgrt");
+        let written = storage.put(&unreadable, Bytes::from_static(b"\xff").into());
+        written.await.unwrap();
+        assert_eq!(times().await, [(0, u64::MAX)]);
+    }
 }

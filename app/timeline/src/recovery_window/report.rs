@@ -7,8 +7,8 @@ use pitr_foundation::time::{self, Shown};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::base::Snapshot;
 use crate::doubts;
+use crate::warning::DamagedSnapshot;
 
 /// How long `serve` may take to make an unproven present exact again.
 const SETTLING_MS: u64 = 15 * 60 * 1000;
@@ -29,24 +29,6 @@ pub struct Pin {
     pub name: String,
     /// Its time.
     pub at: Shown,
-}
-
-/// A snapshot that no restore can begin with.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct DamagedSnapshot {
-    /// Its moment.
-    pub at: Shown,
-    /// What is missing or damaged.
-    pub what: String,
-}
-
-impl DamagedSnapshot {
-    pub(crate) fn of(snapshot: &Snapshot) -> Option<Self> {
-        Some(DamagedSnapshot {
-            at: time::show(snapshot.at),
-            what: snapshot.damage()?.to_owned(),
-        })
-    }
 }
 
 /// Why a restore of the newest state is not exact.

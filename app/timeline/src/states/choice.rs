@@ -1,12 +1,15 @@
 //! Finds the long-term state of a point in time.
 
 use pitr_archive::Archive;
-use pitr_failure::{Code, Failure, advice, command};
+use pitr_archive::states::State;
+use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
 use pitr_foundation::time::{self, Point};
 
-use super::{State, losses, names, store};
-use crate::{Timeline, When};
+use super::{losses, names, store};
+use crate::states::losses::discarded;
+use crate::timeline::Timeline;
+use crate::when::When;
 
 /// Returns the state of a time. Refuses a time before the log that has none, if the archive has any.
 pub async fn find(timeline: &Timeline, when: &When) -> Result<Option<State>, Failure> {
@@ -58,20 +61,6 @@ pub async fn with_tso(archive: &Archive, point: Option<Point>) -> Result<Option<
 /// Times are printed without the logical part of their TSO.
 fn is_printed_as(state: &State, point: Option<&Point>) -> bool {
     point == Some(&Point::Instant(state.at.physical_ms()))
-}
-
-pub(super) fn discarded(archive: &Archive, state: &State) -> Failure {
-    let what = format!(
-        "the long-term state of {} belongs to a history that the archive has discarded",
-        time::line(state.at)
-    );
-    Failure::new(Code::OutsideWindow, what)
-        .at(&archive.info.uri)
-        .action(advice![
-            "choose another point in time; ",
-            command!["keep", Archive],
-            " lists the long-term states"
-        ])
 }
 
 /// `states`: oldest first.

@@ -5,10 +5,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use pitr_archive::states::{Name, Period, State, Unit};
 use pitr_format::Ts;
 use serde::{Deserialize, Serialize};
 
-use super::{KeepPolicy, Name, Period, State, Unit};
+use crate::states::policy::KeepPolicy;
 
 /// The size of [`Index::expired`] at most: about 60 years of weekly and monthly states.
 const MAX_EXPIRED: usize = 4096;

@@ -1,5 +1,6 @@
 //! Notices states that are lost together with their entries. The catalog is outside of their folder, so it lists their times.
 
+use pitr_archive::states::{STATES_DIR, State};
 use pitr_archive::{Archive, catalog};
 use pitr_env::SystemClock;
 use pitr_failure::{Advice, Code, Failure, NextCommand, advice, command};
@@ -8,7 +9,7 @@ use pitr_format::catalog::Catalog;
 use pitr_foundation::time;
 use pitr_storage::SharedStorage;
 
-use super::{Index, STATES_DIR};
+use crate::states::index::Index;
 
 /// Records the states and the policy of an index in the catalog. A failure is only logged, because the next change tries again.
 pub async fn register(storage: &SharedStorage, index: &Index) {
@@ -89,4 +90,18 @@ fn is_lost(index: &Index, at: u64) -> bool {
     !folders
         .chain(&index.expired)
         .any(|folder| folder.starts_with(&prefix))
+}
+
+pub(super) fn discarded(archive: &Archive, state: &State) -> Failure {
+    let what = format!(
+        "the long-term state of {} belongs to a history that the archive has discarded",
+        time::line(state.at)
+    );
+    Failure::new(Code::OutsideWindow, what)
+        .at(&archive.info.uri)
+        .action(advice![
+            "choose another point in time; ",
+            command!["keep", Archive],
+            " lists the long-term states"
+        ])
 }

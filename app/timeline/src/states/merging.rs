@@ -1,8 +1,9 @@
 //! Merges the entries that an archive and its copy have for one state. No I/O.
 
+use pitr_archive::states::{Name, State};
 use pitr_format::Ts;
 
-use super::{Index, Name, State};
+use crate::states::index::Index;
 
 /// Adds the periods, the doubt, and the names that are valid at `now`, of another entry for one of the states. Nothing is removed: a
 /// state of another time that has one of the names keeps it as `NAME.<tso>`.

@@ -3,12 +3,15 @@
 use std::collections::BTreeSet;
 
 use pitr_archive::Archive;
+use pitr_archive::states::{Period, State, Unit};
 use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
 use pitr_foundation::time::{self, Point};
 
-use super::{Index, Period, State, Unit, choice, store};
+use super::store;
 use crate::holds;
+use crate::states::index::Index;
+use crate::states::losses;
 
 pub use crate::holds::is_name;
 
@@ -57,7 +60,7 @@ pub async fn resolve_state(archive: &Archive, name: &str) -> Result<Option<Ts>, 
     });
     match candidates.min_by_key(|(rank, _)| *rank) {
         // The log may have the same time, with other data.
-        Some((_, state)) if state.is_discarded(archive) => Err(choice::discarded(archive, state)),
+        Some((_, state)) if state.is_discarded(archive) => Err(losses::discarded(archive, state)),
         found => Ok(found.map(|(_, state)| state.at)),
     }
 }

@@ -1,9 +1,9 @@
 //! How many long-term states are retained. No I/O.
 
-use super::Unit;
 use std::fmt;
 
 use jiff::tz::TimeZone;
+use pitr_archive::states::Unit;
 use pitr_failure::{Code, Failure};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -152,10 +152,10 @@ impl PolicyChange {
 
 #[cfg(test)]
 mod tests {
+    use pitr_archive::states::Period;
     use pitr_format::Ts;
 
     use super::*;
-    use crate::states::Period;
 
     fn ts(text: &str) -> Ts {
         let at: jiff::Timestamp = text.parse().unwrap();

@@ -1,139 +1,15 @@
 //! Restores entries of the index from the folders of the states and their records.
 
-use std::collections::{BTreeMap, BTreeSet};
-
+use pitr_archive::states::{self};
 use pitr_failure::Failure;
 use pitr_format::Ts;
-use pitr_foundation::time;
 use pitr_storage::{SharedStorage, empty_if_oversized, if_exists};
 
-use super::damage::files_of;
 use super::merging::merge;
-use super::record::{self, Record};
-use super::{Index, KeepPolicy, STATE_RECORD, State, StateDamage, folder_of, store};
+use super::{record, store};
 use crate::snapshot_folders::list_path;
-
-/// Records differ if a change of the policy was interrupted. The largest counts apply then, because only a confirmation may lower one.
-fn restore_policy(policy: &mut KeepPolicy, recorded: &KeepPolicy) {
-    policy.weekly = policy.weekly.max(recorded.weekly);
-    policy.monthly = policy.monthly.max(recorded.monthly);
-    policy.yearly = policy.yearly.max(recorded.yearly);
-    if policy.timezone == KeepPolicy::default().timezone {
-        policy.timezone.clone_from(&recorded.timezone);
-    }
-}
-
-/// The differences between an index and the folders in the storage.
-#[derive(Debug, Default)]
-pub struct Unindexed {
-    /// The states that have a record, but no entry.
-    pub states: Vec<State>,
-    /// The folders that may be states, but have neither an entry nor an intact record. Only a copy can bring them back.
-    pub unidentified: Vec<String>,
-    /// The policy in the record of each of [`Unindexed::states`].
-    policies: Vec<KeepPolicy>,
-    /// The expired states that these records name.
-    expired: BTreeSet<String>,
-    /// The unknown folders that remain of expired states, with their sizes.
-    retired: BTreeMap<String, u64>,
-    /// The unknown folders of creations that were interrupted or are still running.
-    unfinished: Vec<String>,
-}
-
-impl Unindexed {
-    /// Lists all folders. `index` must have been read before, so that a state that is being deleted is not taken for a lost one.
-    pub async fn find(storage: &SharedStorage, index: &Index) -> Result<Self, Failure> {
-        let sizes = store::sizes(storage).await?;
-        let has_record = |folder: &str| sizes.contains_key(&record::path(folder));
-        let mut unknown = BTreeMap::<String, u64>::new();
-        for (path, size) in &sizes {
-            // A record alone was written again after its state was deleted.
-            if let Some(folder) = folder_of(path)
-                && index.state(folder).is_none()
-                && !index.retired.contains_key(folder)
-                && !path.ends_with(STATE_RECORD)
-            {
-                *unknown.entry(folder.to_owned()).or_default() += size;
-            }
-        }
-
-        let mut found = Unindexed::default();
-        for folder in unknown.keys() {
-            if has_record(folder)
-                && let Some(Record {
-                    state,
-                    policy,
-                    expired,
-                }) = record::read(storage, folder).await?
-            {
-                found.states.push(state);
-                found.policies.push(policy);
-                found.expired.extend(expired);
-            }
-        }
-        // No sweep has spared the files of a state without an entry. An incomplete one must not replace a log or another state.
-        for state in &mut found.states {
-            let files = files_of(storage, state).await?.unwrap_or_default();
-            let paths = files.into_iter().map(|file| file.path);
-            let mut needed = paths.chain([list_path(&state.folder)]);
-            if let Some(object) = needed.find(|path| !sizes.contains_key(path)) {
-                let what = "it is missing".to_owned();
-                state.damage = Some(StateDamage { object, what });
-            }
-        }
-
-        unknown.retain(|folder, _| {
-            !index.unfinished.contains_key(folder)
-                && found.states.iter().all(|state| state.folder != *folder)
-        });
-        for (folder, bytes) in std::mem::take(&mut unknown) {
-            let mut states = index.states.iter().chain(&found.states);
-            let is_superseded = states.any(|state| state.supersedes(&folder));
-            if index.expired.contains(&folder) || found.expired.contains(&folder) {
-                found.retired.insert(folder, bytes);
-            } else if has_record(&folder)
-                || (!is_superseded && sizes.contains_key(&list_path(&folder)))
-            {
-                // It may be a state whose record is damaged or lost, so it is never deleted.
-                found.unidentified.push(folder);
-            } else {
-                unknown.insert(folder, bytes);
-            }
-        }
-        if unknown.is_empty() {
-            return Ok(found);
-        }
-        for state in index.states.iter().chain(&found.states) {
-            for file in files_of(storage, state).await?.unwrap_or_default() {
-                let entry = folder_of(&file.path).and_then(|folder| unknown.remove_entry(folder));
-                found.retired.extend(entry);
-            }
-        }
-        found.unfinished = unknown.into_keys().collect();
-        Ok(found)
-    }
-
-    /// Adds the entries, and restores the policy that may have been lost with them.
-    pub fn apply(&self, index: &mut Index) {
-        // Newest first, for the time zone.
-        for (state, policy) in self.states.iter().zip(&self.policies).rev() {
-            if index.state(&state.folder).is_none() && !index.retired.contains_key(&state.folder) {
-                index.insert(state.clone());
-                restore_policy(&mut index.policy, policy);
-            }
-        }
-        index.note_expired(self.expired.iter().cloned());
-        for (folder, bytes) in &self.retired {
-            index.retire_shared(folder, *bytes);
-        }
-        for folder in &self.unfinished {
-            if index.state(folder).is_none() && !index.retired.contains_key(folder) {
-                let entry = index.unfinished.entry(folder.clone());
-                entry.or_insert(time::local_now().get());
-            }
-        }
-    }
-}
+use crate::states::index::Index;
+use crate::states::unindexed::{Unindexed, restore_policy};
 
 /// Adds the states that the index has lost. Returns the index.
 pub async fn adopt(storage: &SharedStorage) -> Result<Index, Failure> {
@@ -158,9 +34,9 @@ pub async fn adopt(storage: &SharedStorage) -> Result<Index, Failure> {
 pub async fn rebuild(storage: &SharedStorage) -> Result<Index, Failure> {
     let damaged = store::newest_generation(storage).await?;
     let mut index = Index::default();
-    for path in store::INDEX.paths(damaged.saturating_sub(1)) {
+    for path in states::INDEX.paths(damaged.saturating_sub(1)) {
         if let Some(bytes) = if_exists(empty_if_oversized(storage.get(&path).await))?
-            && let Some(previous) = store::decode::<Index>(&path, &bytes)?
+            && let Some(previous) = states::decode::<Index>(&path, &bytes)?
         {
             index = previous;
         }
@@ -184,11 +60,13 @@ pub async fn rebuild(storage: &SharedStorage) -> Result<Index, Failure> {
 #[cfg(test)]
 mod tests {
     use jiff::tz::TimeZone;
+    use pitr_archive::states::{Period, State, Unit};
     use uuid::Uuid;
 
     use super::*;
     use crate::fixture;
-    use crate::states::{Period, Unit, new_folder};
+    use crate::states::KeepPolicy;
+    use crate::states::folders::new_folder;
 
     fn seven_years() -> KeepPolicy {
         KeepPolicy {
@@ -284,7 +162,7 @@ mod tests {
         let storage = fixture::storage();
         let states = put_months(&storage, 2).await;
         let damaged = adopt(&storage).await.unwrap().generation;
-        for path in store::INDEX.paths(damaged) {
+        for path in states::INDEX.paths(damaged) {
             storage.put(&path, "x".into()).await.unwrap();
         }
 

@@ -2,12 +2,14 @@
 
 use pitr_archive::Archive;
 use pitr_archive::inventory::gaps;
+use pitr_archive::states::{Name, Period, State};
 use pitr_format::Ts;
 use pitr_foundation::time::{self, Shown};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{Index, KeepPolicy, Name, Period, State};
+use crate::states::index::Index;
+use crate::states::policy::KeepPolicy;
 
 /// Shown wherever a state with a JuiceFS volume is listed, created or read.
 pub const CONTENTS_NOTICE: &str = "a long-term state has only the metadata of a JuiceFS volume. The contents of files that were \

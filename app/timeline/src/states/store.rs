@@ -1,19 +1,20 @@
 //! Reads and changes the [`Index`] of long-term states. Nothing is overwritten, so a second copy stores its index in the same way.
 
-use std::collections::HashMap;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
 use pitr_archive::ArchiveError;
 use pitr_archive::catalog::Generations;
 use pitr_archive::states::ATTEMPTS;
+use pitr_archive::states::STATES_DIR;
 pub use pitr_archive::states::{INDEX, decode, encode};
 use pitr_failure::{Advice, Code, Failure, NextCommand, advice};
 use pitr_storage::{SharedStorage, if_exists};
 use tokio::time::sleep;
 
-use super::recovery::Unindexed;
-use super::{Index, STATES_DIR, losses};
+use super::losses;
+use crate::states::index::Index;
+use crate::states::unindexed::Unindexed;
 use crate::{catalog, upgrade};
 
 /// The folder of the generations.
@@ -24,15 +25,6 @@ const PAUSE: Duration = Duration::from_millis(50);
 pub async fn is_unused(storage: &SharedStorage) -> Result<bool, Failure> {
     let first = if_exists(storage.list_after(STATES_DIR, "", 1).await)?;
     Ok(first.unwrap_or_default().is_empty())
-}
-
-/// Lists the objects of all states and of the index, with their sizes.
-pub async fn sizes(storage: &SharedStorage) -> Result<HashMap<String, u64>, Failure> {
-    let listed = if_exists(storage.list(STATES_DIR).await)?.unwrap_or_default();
-    Ok(listed
-        .into_iter()
-        .map(|object| (object.path, object.size))
-        .collect())
 }
 
 /// Reads the index in three requests, or in one if the archive has nothing of long-term states. If it is [lost](Index::is_lost), returns
@@ -106,7 +98,10 @@ pub async fn update(
 }
 
 /// Returns whether retention has not deleted a state meanwhile.
-pub async fn contains(storage: &SharedStorage, state: &super::State) -> Result<bool, Failure> {
+pub async fn contains(
+    storage: &SharedStorage,
+    state: &pitr_archive::states::State,
+) -> Result<bool, Failure> {
     Ok(read(storage).await?.state(&state.folder).is_some())
 }
 

@@ -4,6 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use pitr_archive::scratch::Scratch;
+use pitr_archive::snapshots::head::has_all;
 use pitr_archive::verdict::{Facts, Purpose, Verdict};
 use pitr_failure::{Code, Failure};
 use pitr_format::catalog::{Catalog, UnloggedKind};
@@ -11,16 +12,18 @@ use pitr_format::{EncodedRange, Ts, tidb_keys};
 use pitr_foundation::ranges::{self, RawRange};
 use pitr_restore_worker::browse::keys_at;
 use pitr_restore_worker::engine::rocks::RocksEngine;
+use pitr_restore_worker::open::Begin;
 use pitr_restore_worker::target::EngineTarget;
 use pitr_rows::keys;
 
-use super::DdlReport;
 use super::jobs::{self, Records, Visitor};
-use crate::checked_state::LogState;
-use crate::snapshot_head::has_all;
-use crate::{
-    Begin, CheckedState, KeySelection, LogSource, Policy, Timeline, When, Writing, br, catalog,
-};
+use crate::br::backups;
+use crate::catalog;
+use crate::checked_state::{CheckedState, LogState, Writing};
+use crate::request::{KeySelection, LogSource, Policy};
+use crate::tidb::report::DdlReport;
+use crate::timeline::Timeline;
+use crate::when::When;
 
 /// Returns false if the key bounds of the slices and files of a plan rule out a schema of TiDB.
 pub fn may_have_schema(plan: &CheckedState) -> bool {
@@ -100,7 +103,7 @@ async fn examine(
         return Ok(None);
     };
     if let Some(job) = judgement.column_change.take()
-        && br::has_older_writer(log.timeline.archive(), since).await?
+        && backups::has_older_writer(log.timeline.archive(), since).await?
     {
         judgement.doubt(format!(
             "sidecars before 0.2.1 did not log the rows that {job} may have rewritten"

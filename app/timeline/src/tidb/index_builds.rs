@@ -11,7 +11,8 @@ use pitr_failure::Failure;
 use pitr_format::catalog::{Catalog, UnloggedKind};
 use pitr_foundation::time;
 
-use crate::{KeySelection, LogSource, Timeline};
+use crate::request::{KeySelection, LogSource};
+use crate::timeline::Timeline;
 
 /// How long a change may wait for its examination, which needs the log up to it.
 pub const MAX_DELAY: Duration = Duration::from_secs(600);

@@ -11,18 +11,17 @@
 //! The coordinator sees only the kind of a job, and older versions recorded every schema change. So a reader that finds only harmless
 //! jobs records that in the catalog, for `status`, retention, derived snapshots and standbys.
 
-mod archived;
+pub(crate) mod archived;
 mod effect;
 pub mod index_builds;
 mod jobs;
 mod rebuild;
-mod report;
+pub(crate) mod report;
 mod schema_steps;
 #[cfg(test)]
 mod tests;
 
 pub use self::archived::may_have_schema;
-pub(crate) use self::archived::review;
 pub use self::effect::Period;
 pub use self::jobs::doubt_about;
 pub use self::report::{DdlReport, RunningJob, unreadable};

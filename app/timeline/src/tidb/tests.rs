@@ -8,8 +8,8 @@ use pitr_foundation::ranges::RawRange;
 use pitr_rows::keys::{MetaKey, int_handle, row_key};
 use serde_json::{Value, json};
 
-use super::DdlReport;
 use super::jobs::{self, Records, Visitor};
+use crate::tidb::report::DdlReport;
 
 const SNAPSHOT: u64 = 100;
 const ROLLED_BACK: i32 = 3;

@@ -14,17 +14,17 @@
 mod fetch;
 mod keys;
 mod produce;
-mod request;
+pub(crate) mod request;
 
 use std::path::Path;
 use std::sync::Arc;
 
 use pitr_proto::import_sstpb::{DownloadRequest, DownloadResponse};
 
-use super::Shared;
 use super::destination::Destination;
 use super::error::ImportError;
 use super::import_dir::{ImportDirError, Record};
+use crate::service::shared::Shared;
 use fetch::Fetch;
 use produce::Produce;
 pub(super) use request::Form;

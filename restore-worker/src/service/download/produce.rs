@@ -19,7 +19,8 @@ use super::super::import_dir::{ImportDir, ImportDirError, Record, checksum_of, i
 use super::fetch::Fetched;
 use super::keys::{KeyRule, KeyValue, Place};
 use crate::engine::Pair;
-use crate::sst::{SstBuilder, SstError, SstTable, Tables};
+use crate::sst::Tables;
+use crate::sst::traits::{SstBuilder, SstError, SstTable};
 
 /// Bytes decrypted at a time.
 const BLOCK: usize = 1 << 20;

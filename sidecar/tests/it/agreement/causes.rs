@@ -61,14 +61,15 @@ cases! {
     Cause::Corrupt =>               Log,     Refused damaged_log_file;
     Cause::Removed =>               Log,     Refused missed_by_a_copy;
     Cause::Unsealed =>              Log,     Unproven remove_chains;
+    Cause::LostMeta(_) =>           Log,     Inexact lost_meta_before_supervision;
     Cause::Uncaptured =>            Log,     Unproven older_sidecar;
     Cause::NoSnapshot =>            Log,     Refused lost_snapshot;
     Cause::OutsideLog =>            Log,     Refused earlier_checkpoint;
     Cause::NoCheckpoint =>          Log,     Refused lost_checkpoint;
     Cause::DoubtfulSnapshot(_) =>   State,   Inexact released_doubt;
     Cause::UncapturedInSnapshot =>  Derived, Unproven older_derivation;
-    // The latter two need a log of BR: see `tests/test_verdicts.py`.
-    Cause::Ddl(_) | Cause::LostMeta(_) | Cause::ImplausibleCheckpoint => Tidb, Inexact nothing;
+    // The latter needs a log of BR: see `tests/test_verdicts.py`.
+    Cause::Ddl(_) | Cause::ImplausibleCheckpoint => Tidb, Inexact nothing;
 }
 
 pub fn nothing(_: &Scene) {}
@@ -144,6 +145,17 @@ fn first_file(scene: &Scene, suffix: &str) -> PathBuf {
 
 fn lost_meta(scene: &Scene) {
     remove(&first_file(scene, ".meta"));
+}
+
+/// Only a log file shows the loss: the log has no chains, and its first seal is later.
+fn lost_meta_before_supervision(scene: &Scene) {
+    lost_meta(scene);
+    remove_chains(scene);
+    let end = block_on(open(&scene.archive.url())).info.log_max.unwrap();
+    record(scene, |catalog| {
+        catalog.seals.from = end.prev();
+        catalog.seals.until = end;
+    });
 }
 
 fn lost_log_file(scene: &Scene) {

@@ -2,6 +2,7 @@ use pitr_format::Ts;
 use pitr_foundation::cluster::members::{Member, StoreStatus};
 use pitr_foundation::cluster::task_state::{HeldBy, MemberTask, TaskState};
 use pitr_foundation::time;
+use pitr_operations::log::condition::TaskCondition;
 use pitr_timeline::last_proof::{Hole, LastProof};
 use pitr_timeline::recovery_window::{ArchiveState, RecoverableReport};
 use pitr_timeline::states::{StateReport, StatesReport};

@@ -585,7 +585,7 @@ async fn record(
             .for_each(|change| catalog.put_unlogged(*change))
     })
     .await?;
-    let newest = base::newest(storage).await?;
+    let newest = catalog::newest(storage).await?;
     let has_led_to_snapshot = |earlier: &UnloggedChange| {
         Some(earlier.to) <= newest
             && time::lag(last.to, earlier.to) < 2 * REPEATED_SNAPSHOT_INTERVAL

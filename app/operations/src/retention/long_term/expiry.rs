@@ -12,7 +12,7 @@ use pitr_storage::{SharedStorage, if_exists};
 use pitr_timeline::base;
 use pitr_timeline::running::Lock;
 use pitr_timeline::snapshot_folders::list_path;
-use pitr_timeline::states::{Index, damage, record, store};
+use pitr_timeline::states::{Index, damage, record, record_updates, store};
 
 use super::now;
 use crate::retention::promises;
@@ -70,7 +70,7 @@ pub(in crate::retention) async fn remove_expired(
     let Some(index) = leftovers.note(expired) else {
         return Ok(());
     };
-    record::update_all(archive, &index).await;
+    record_updates::update_all(archive, &index).await;
     sweep(storage, &index, lock, leftovers).await
 }
 

@@ -18,8 +18,10 @@ use pitr_storage::SharedStorage;
 use pitr_timeline::catalog;
 use pitr_timeline::running::Lock;
 use pitr_timeline::snapshot_folders::read_list;
-use pitr_timeline::states::recovery::{self, Unindexed};
-use pitr_timeline::states::{Index, KeepPolicy, PolicyChange, losses, record, store};
+use pitr_timeline::states::unindexed::Unindexed;
+use pitr_timeline::states::{
+    Index, KeepPolicy, PolicyChange, losses, record_updates, recovery, store,
+};
 
 use self::due::{Due, with_states};
 pub(super) use self::expiry::remove_expired;
@@ -41,7 +43,7 @@ pub async fn store_policy(
         // First, because the policy may differ only because the index has lost entries.
         recovery::adopt(storage).await?;
         index = store::update(storage, |index| apply(change, index)).await?;
-        record::update_all(&catalog::open(storage).await?, &index).await;
+        record_updates::update_all(&catalog::open(storage).await?, &index).await;
     }
     if change.needs_confirmation(&index.policy) {
         tracing::warn!("{}", not_shortened(&index.policy));
@@ -223,7 +225,7 @@ impl Retention {
             Ok(())
         })
         .await?;
-        record::update_all(archive, &index).await;
+        record_updates::update_all(archive, &index).await;
         let (due, temp_dir) = (self.promises(archive, index.clone())?.due, self.temp_dir());
         for new in &due.states {
             let creating = states::create(&self.timeline, new, &temp_dir, Arc::default());

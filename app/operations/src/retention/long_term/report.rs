@@ -7,7 +7,7 @@ use pitr_failure::Failure;
 use pitr_format::Ts;
 use pitr_foundation::time::Shown;
 use pitr_timeline::states::report::CONTENTS_NOTICE;
-use pitr_timeline::states::{Index, KeepPolicy, StateReport, damage};
+use pitr_timeline::states::{self, Index, KeepPolicy, StateReport};
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -73,7 +73,7 @@ impl LongTermPlan {
             let files = if state.folder.is_empty() {
                 None
             } else {
-                damage::files_of(archive.storage(), state).await?
+                states::files_of(archive.storage(), state).await?
             };
             let own_bytes = files.as_ref().map(|_| 0);
             for file in files.unwrap_or_default() {

@@ -11,13 +11,13 @@ use pitr_format::Ts;
 use pitr_foundation::cluster::pause_key::Pause;
 use pitr_foundation::cluster::task_state::{HeldBy, TaskOnStore};
 use pitr_foundation::storage::quoted;
+use pitr_timeline::DamagedSnapshot;
 use pitr_timeline::br::BrWindow;
 use pitr_timeline::last_runs::LastRun;
-use pitr_timeline::recovery_window::{DamagedSnapshot, Defect};
+use pitr_timeline::recovery_window::Defect;
 use pitr_timeline::states::StateReport;
 
 use super::facts::TaskFacts;
-use super::is_brief;
 use crate::log::job_reports::{JobSettings, JobStatus, SNAPSHOT_JOB};
 use crate::log::new_credentials::OTHER_CREDENTIALS;
 use crate::log::reason::{Reason, StorageFault};
@@ -425,7 +425,7 @@ impl Cause<'_> {
             Cause::Failed { error, .. } if error.is_fork() => new_log,
             Cause::Failed { error, .. } if error.is_gap() && task.pause.is_none() => "none is needed while `serve` runs: the log continues after the gap, with a new snapshot".into(),
             Cause::Reloading => "none is needed".into(),
-            Cause::Paused(Some(pause)) if is_brief(pause) => "none is needed while `serve` runs; if this lasts, see its log".into(),
+            Cause::Paused(Some(pause)) if pause.is_brief() => "none is needed while `serve` runs; if this lasts, see its log".into(),
             Cause::Paused(_) | Cause::Failed { .. } if task.pause.is_some_and(is_retried) => until_retry,
             Cause::Paused(pause) if !pause.is_some_and(Pause::is_error) => advice!["to end the pause, run ", resume],
             Cause::Paused(_) | Cause::Failed { .. } => advice!["{remedy}, then run ", resume],

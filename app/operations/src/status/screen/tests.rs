@@ -8,11 +8,10 @@ use pitr_foundation::cluster::pause_key::Pause;
 use pitr_foundation::cluster::task_state::{HeldBy, HoldingLock};
 use pitr_foundation::juicefs::MetadataUrls;
 use pitr_foundation::time::{self, Shown};
+use pitr_timeline::DamagedSnapshot;
 use pitr_timeline::br::BrWindow;
 use pitr_timeline::last_runs::{Kind, LastRun, Outcome};
-use pitr_timeline::recovery_window::{
-    DamagedSnapshot, Defect, Grade, RecoverableReport, Stretch, VerdictReport,
-};
+use pitr_timeline::recovery_window::{Defect, Grade, RecoverableReport, Stretch, VerdictReport};
 use pitr_timeline::states::{StateReport, StatesReport};
 
 use super::*;

@@ -11,7 +11,7 @@ use prost::Message;
 use serde_json::{Value, json};
 
 use super::*;
-use crate::br::row_range;
+use crate::br::schema::row_range;
 use crate::fixture;
 
 const START: Ts = Ts::new(100 << 18);

@@ -1,9 +1,10 @@
 //! Tests of how readers find, name and report states. They read no SST file.
 
-use crate::LogSource;
 use pitr_archive::Damage;
 use pitr_archive::inventory::gaps;
-use pitr_archive::verdict::Grade;
+use pitr_archive::snapshots::head::Head;
+use pitr_archive::states::{Name, State};
+use pitr_archive::verdict::{Grade, Purpose};
 use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
 use pitr_format::catalog::{Catalog, SnapshotEntry, UnloggedChange, UnloggedKind, digest};
@@ -14,12 +15,16 @@ use pitr_proto::backup::File;
 use pitr_storage::SharedStorage;
 use uuid::Uuid;
 
-use super::{Index, Name, State, damage, names, new_folder, store, with_tso};
+use crate::checked_state::CheckedState;
+use crate::request::{KeySelection, LogSource, Policy};
 use crate::snapshot_folders::{list_path, publish};
-use crate::snapshot_head::Head;
-use crate::{
-    CheckedState, KeySelection, Policy, Purpose, Warning, When, assessment, fixture, holds,
-};
+use crate::states::choice::with_tso;
+use crate::states::folders::new_folder;
+use crate::states::index::Index;
+use crate::states::{damage, names, store};
+use crate::warning::Warning;
+use crate::when::When;
+use crate::{assessment, fixture, holds};
 
 const JANUARY: Ts = Ts::compose(1_000, 0);
 const FEBRUARY: Ts = Ts::compose(2_000, 5);
