@@ -83,14 +83,14 @@ lint: setup
 # `make demo PD=real` runs it on a real PD; `make demo SHOW=failover` promotes a standby instead of restoring.
 demo: build
 	@$(if $(filter real,$(PD)),scripts/interop build pd)
-	@$(PITR_VENV)/bin/python demo/$(or $(SHOW),demo).py $(if $(filter real,$(PD)),--real-pd)
+	@$(PITR_VENV)/bin/python examples/demo/$(or $(SHOW),demo).py $(if $(filter real,$(PD)),--real-pd)
 
 # Renews the picture of the status page in the README; needs chromium.
 screenshot: build
-	@PYTHONPATH=tests $(PITR_VENV)/bin/python demo/screenshot.py docs/images/status-page.png
+	@PYTHONPATH=tests $(PITR_VENV)/bin/python examples/demo/screenshot.py docs/images/status-page.png
 
 playground: build
-	@$(PITR_VENV)/bin/python demo/playground.py
+	@$(PITR_VENV)/bin/python examples/demo/playground.py
 
 # The long rounds and the full sizes of the memory tests: PITR_ROUNDS is the number of kills and of faulty runs (CI runs 3 of each).
 soak: build embedded

@@ -11,7 +11,7 @@ fn main() {
     println!("cargo:rerun-if-env-changed=PITR_COMMIT");
 
     // A commit alone recompiles nothing, so a binary that was built just before it reports `-dirty`.
-    let folders = ["..", "../app", "../crates"]
+    let folders = ["..", "../core", "../observer", "../ops", "../sidecar"]
         .into_iter()
         .flat_map(fs::read_dir);
     for entry in folders.flatten().flatten() {

@@ -137,7 +137,7 @@ class Checker:
         if meta["store_id"] <= 0:
             self.problem(name, f"store_id is {meta['store_id']}")
         self.expect(name, "meta_version", meta["meta_version"], 1)
-        # Ours writes one that is none, see `format/src/chain.rs`.
+        # Ours writes one that is none, see `core/format/src/chain.rs`.
         files = [file for file in meta["files"] if file["cf"] != "chain"]
         self.expect(name, "number of V1 files", len(files), 0)
         self.newest_flush = max(self.newest_flush, flush_ts)

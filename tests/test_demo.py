@@ -8,7 +8,7 @@ import tempfile
 import unittest
 
 ROOT = pathlib.Path(__file__).resolve().parent.parent
-DEMO = ROOT / "demo" / "demo.py"
+DEMO = ROOT / "examples" / "demo" / "demo.py"
 
 
 def demo(*args, script=DEMO, **env):

@@ -7,7 +7,7 @@ import urllib.parse
 
 ROOT = pathlib.Path(__file__).resolve().parent.parent
 PAGES = [ROOT / name for name in ("README.md", "ARCHITECTURE.md", "CHANGELOG.md", "GLOSSARY.md", "SECURITY.md")]
-PAGES += sorted((ROOT / "docs").rglob("*.md")) + [ROOT / "format/STORED_FORMS.md", ROOT / "tests/sim/FAULTS.md"]
+PAGES += sorted((ROOT / "docs").rglob("*.md")) + [ROOT / "core/format/STORED_FORMS.md", ROOT / "tests/sim/FAULTS.md"]
 CODE = re.compile(r"^```.*?^```$|`[^`\n]*`", re.M | re.S)
 LINK = re.compile(r"\]\(([^()\s]+)\)")
 

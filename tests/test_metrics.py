@@ -8,11 +8,11 @@ import sys
 import unittest
 
 ROOT = pathlib.Path(__file__).resolve().parent.parent
-sys.path.insert(0, str(ROOT / "monitoring"))
+sys.path.insert(0, str(ROOT / "deploy" / "monitoring"))
 import write  # noqa: E402
 
-OBSERVER = ROOT / "env" / "src" / "metrics.rs"
-SIDECAR = ROOT / "app" / "daemon" / "src" / "admin" / "metrics.rs"
+OBSERVER = ROOT / "core" / "env" / "src" / "metrics.rs"
+SIDECAR = ROOT / "sidecar" / "daemon" / "src" / "admin" / "metrics.rs"
 # Labels of the metrics that these functions of the observer make.
 LABELS = {"stages": {"stage"}, "counters": {"type"}, "gauges": {"task"}, "float_gauges": {"task"}}
 PREFIXES = {"log": "tikv_log_backup_", "own": "tikv_pitr_"}
@@ -47,10 +47,10 @@ class Metrics(unittest.TestCase):
 
     def test_the_page_and_the_dashboard_are_as_the_table_has_them(self):
         for path, text in write.written().items():
-            self.assertEqual(path.read_text(), text, f"run monitoring/write.py: {path.name} is old")
+            self.assertEqual(path.read_text(), text, f"run deploy/monitoring/write.py: {path.name} is old")
 
     def test_each_alert_leads_to_its_section_and_each_section_has_an_alert(self):
-        rules = (ROOT / "monitoring" / "alerts.yml").read_text()
+        rules = (ROOT / "deploy" / "monitoring" / "alerts.yml").read_text()
         alerts = re.findall(r"- alert: (\w+).*?runbook_url: (\S+)", rules, re.S)
         self.assertEqual([link for _, link in alerts], [f"docs/alerts.md#{name.lower()}" for name, _ in alerts])
         self.assertLessEqual(len(alerts), 10)

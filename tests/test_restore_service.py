@@ -293,7 +293,7 @@ class Manifest(WorkerTest):
         txn.commit([b"key"])
         sidecar.wait_checkpoint(ts := sidecar.now())
 
-        config = re.findall(r"tikv-pitr.toml: \|\n((?:    .*\n)+)", (ROOT / "packaging/kubernetes.yaml").read_text())[0]
+        config = re.findall(r"tikv-pitr.toml: \|\n((?:    .*\n)+)", (ROOT / "deploy/packaging/kubernetes.yaml").read_text())[0]
         places = {"pd:2379": target.pd, "POD.tikv:20160": target.store, "POD.tikv": "localhost", "0.0.0.0": "127.0.0.1", "s3://BUCKET/prod": archive}
         places |= {f":{port}": f":{free_port()}" for port in (20190, 20191, 20192)}
         config = re.sub("|".join(map(re.escape, places)), lambda found: places[found[0]], config)

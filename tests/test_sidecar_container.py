@@ -12,8 +12,8 @@ import unittest
 
 from harness.workplace import ROOT, Workplace
 
-OPERATOR_MANIFESTS = sorted((ROOT / "packaging" / "tidb-operator").glob("*.yaml"))
-MANIFESTS = [ROOT / "packaging" / "kubernetes.yaml", *OPERATOR_MANIFESTS]
+OPERATOR_MANIFESTS = sorted((ROOT / "deploy" / "packaging" / "tidb-operator").glob("*.yaml"))
+MANIFESTS = [ROOT / "deploy" / "packaging" / "kubernetes.yaml", *OPERATOR_MANIFESTS]
 # Fails twice, and then ignores the request to stop.
 FAILING_SIDECAR = """#!/bin/sh
 echo >>starts

@@ -114,7 +114,7 @@ class Tidy(unittest.TestCase):
         self.assertEqual(mute, [])
 
     def test_each_module_of_a_layered_crate_imports_only_earlier_layers(self) -> None:
-        for crate in map(pathlib.Path, ("archive/src", "app/operations/src")):
+        for crate in map(pathlib.Path, ("core/archive/src", "ops/operations/src")):
             with self.subTest(crate=str(crate)):
                 layers = re.findall(r"^//! \| \[?`(\w+)`", (ROOT / crate / "lib.rs").read_text(), re.MULTILINE)
                 graph = imports(crate)
@@ -128,12 +128,12 @@ class Tidy(unittest.TestCase):
                 self.assertEqual(found, [])
 
     def test_no_part_of_serve_imports_its_root(self) -> None:
-        graph = imports(pathlib.Path("app/daemon/src"))
+        graph = imports(pathlib.Path("sidecar/daemon/src"))
         self.assertIn(("serve", "stop"), graph[("serve",)], "imports are not recognized")
         self.assertEqual([module for module, targets in graph.items() if ("serve",) in targets], [])
 
     def test_the_files_of_archive_have_no_import_cycle(self) -> None:
-        graph = imports(pathlib.Path("archive/src"))
+        graph = imports(pathlib.Path("core/archive/src"))
         self.assertIn(("damage",), graph[("error",)], "imports are not recognized")
         # The root declares every module, so the use of one of its re-exports is a cycle too.
         graph[()] = set(graph)

@@ -34,7 +34,7 @@ def listening_ports(process: subprocess.Popen[bytes]) -> set[int]:
 
 
 def http_requests() -> list[bytes]:
-    paths = re.findall(r'\.route\("(.*?)"', (ROOT / "app/daemon/src/admin/http.rs").read_text())
+    paths = re.findall(r'\.route\("(.*?)"', (ROOT / "sidecar/daemon/src/admin/http.rs").read_text())
     return [f"{method} {path} HTTP/1.1\r\nHost: x\r\n\r\n".encode() for path in paths for method in ("GET", "PUT")]
 
 

@@ -50,7 +50,7 @@ class User:
         return run(*(switch.split() if IS_ROOT else ()), *command, cwd=self.home, env=environment)
 
     def run_demo(self) -> None:
-        printed = self.run(sys.executable, ROOT / "demo/demo.py", "--files", 5, "--rounds", 1)
+        printed = self.run(sys.executable, ROOT / "examples/demo/demo.py", "--files", 5, "--rounds", 1)
         if printed.splitlines()[-1] != "equal: yes":
             raise Failure(f"the demo did not restore its data:\n{printed}")
 

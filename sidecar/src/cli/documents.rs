@@ -235,7 +235,7 @@ mod tests {
     #[test]
     fn the_layout_in_docs_is_that_of_the_table() {
         let mut page = String::from(
-            "# Objects of an archive\n\n<!-- Generated from archive/src/layout.rs. -->\n\n\
+            "# Objects of an archive\n\n<!-- Generated from core/archive/src/layout.rs. -->\n\n\
              `archive ls` shows these names. The first matching row applies, and `*` stands for any text. The last columns say whether \
              `archive copy` and `archive repair` transfer an object. \"Own\" means that the destination writes its own, and \"Partly\" that it gets those which it needs.\n\n\
              An object above its limit is refused by name. Move it out of the archive, which then treats it as lost.\n\n\

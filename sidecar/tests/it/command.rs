@@ -204,7 +204,7 @@ pub fn fits(schema: &str, text: &str) {
 }
 
 /// Each long number has a string beside it, also in fields whose name nobody thought of: those have to be listed in
-/// `app/daemon/src/json.rs`, so that the schema has them.
+/// `sidecar/daemon/src/json.rs`, so that the schema has them.
 #[track_caller]
 fn strings_are_described(document: &Value, schema: &str) {
     match document {

@@ -274,7 +274,7 @@ fn assert_state_outlasts_harm(archive: &Storage, at: &str, expected: &str) {
 
 #[test]
 fn every_stored_object_is_in_the_table_or_an_exception() {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../format/STORED_FORMS.md");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../core/format/STORED_FORMS.md");
     let forms = fs::read_to_string(path).unwrap();
     let of_archives = ["archive", "second copy", "summary of a snapshot"];
     let names: Vec<_> = forms

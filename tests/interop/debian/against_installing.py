@@ -142,7 +142,7 @@ class Installing(FreshDebian):
         """What a pod runs. This system with the package stands in for the image, which only a release builds."""
         self.contain(0, "sh", "-c", "dpkg --install /root/dist/tikv-pitr_*.deb")
 
-        manifest = (ROOT / "packaging" / "kubernetes.yaml").read_text()
+        manifest = (ROOT / "deploy" / "packaging" / "kubernetes.yaml").read_text()
         configuration = re.search(r"^  tikv-pitr.toml: \|\n((?:    .*\n)+)", manifest, re.M)[1]
         (self.root / CONFIGURATION[1:]).write_text(textwrap.dedent(configuration))
         script = " ".join(re.search(r"^ +- >-\n(.*?)\n +env:", manifest, re.M | re.S)[1].split())

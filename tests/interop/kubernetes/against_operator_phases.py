@@ -3,20 +3,20 @@
 TiDB Operator has defects in some of these cases. This operator has a test for each of them:
 
 * a phase that says `Clean` before anything was cleaned, or that is whatever was written last:
-  only_what_is_given_up_has_failed (app/operator/src/job_progress.rs)
+  only_what_is_given_up_has_failed (ops/operator/src/job_progress.rs)
 * messages that are searched for in the output of a program:
-  the_document_of_the_command_becomes_the_status (app/operator/src/restore/decide.rs)
+  the_document_of_the_command_becomes_the_status (ops/operator/src/restore/decide.rs)
 * values of a field that do nothing:
-  each_check_is_a_command_of_its_own (app/operator/src/verification/decide.rs)
+  each_check_is_a_command_of_its_own (ops/operator/src/verification/decide.rs)
 * a deletion that does not wait for some Jobs, and a retention that deletes the log:
   deletion_ends_the_log_and_keeps_the_archive (against_operator.py)
 * a log that gets the status or the pause of another one, whose name begins like its own; no events:
   a_log_whose_name_begins_like_another_has_its_own_status (here), and in one cluster
   two_tasks_with_keys_of_their_own_run_at_once_and_each_restores_its_part (sidecar/tests/it/tasks.rs)
 * an error of PD that is taken for a log that does not exist:
-  what_cannot_be_read_changes_nothing_and_hides_nothing (app/operator/src/protected_cluster/decide/tests.rs)
+  what_cannot_be_read_changes_nothing_and_hides_nothing (ops/operator/src/protected_cluster/decide/tests.rs)
 * PD that is looked for in the wrong namespace:
-  pd_of_a_tidb_cluster_is_found_by_its_service (app/operator/src/kinds/cluster_address.rs)
+  pd_of_a_tidb_cluster_is_found_by_its_service (ops/operator/src/kinds/cluster_address.rs)
 * two objects that delete each other's files:
   two_clusters_cannot_share_an_archive (here)
 * objects that can never be deleted:
@@ -24,9 +24,9 @@ TiDB Operator has defects in some of these cases. This operator has a test for e
 * mistakes that are found after an object was created, or never:
   mistakes_are_refused_when_they_are_applied (against_operator.py)
 * a failed snapshot that takes the place of the last good one, which is deleted:
-  a_damaged_snapshot_stays_with_the_log_until_another_one_can_take_its_place (app/operations/src/retention/mod.rs)
+  a_damaged_snapshot_stays_with_the_log_until_another_one_can_take_its_place (ops/operations/src/retention/mod.rs)
 * a first failure that ends the retention for good:
-  the_same_command_finishes_a_truncation_that_was_interrupted (app/operations/src/retention/mod.rs)
+  the_same_command_finishes_a_truncation_that_was_interrupted (ops/operations/src/retention/mod.rs)
 """
 
 import http.server

@@ -63,6 +63,6 @@ class OtherOperators(unittest.TestCase):
         )
         self.assertEqual([endpoint.get("tlsConfig") for endpoint in monitor["spec"]["podMetricsEndpoints"]], [TLS, None])
         self.assertEqual(rule["metadata"]["labels"], {"release": "prometheus"})
-        self.assertEqual(len(rule["spec"]["groups"][0]["rules"]), (ROOT / "monitoring" / "alerts.yml").read_text().count("- alert: "))
+        self.assertEqual(len(rule["spec"]["groups"][0]["rules"]), (ROOT / "deploy" / "monitoring" / "alerts.yml").read_text().count("- alert: "))
         self.assertIn("{{ $labels.instance }}", json.dumps(rule["spec"]))
-        self.assertEqual(dashboard["data"]["tikv-pitr.json"], (ROOT / "monitoring" / "dashboard.json").read_text())
+        self.assertEqual(dashboard["data"]["tikv-pitr.json"], (ROOT / "deploy" / "monitoring" / "dashboard.json").read_text())

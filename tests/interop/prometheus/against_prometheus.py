@@ -27,7 +27,7 @@ from interop.launchers.fleet import Fleet, http
 from interop.launchers.programs import program
 from interop.launchers.tikv_stores import TikvCluster, server
 
-MONITORING = ROOT / "monitoring"
+MONITORING = ROOT / "deploy" / "monitoring"
 sys.path.insert(0, str(MONITORING))
 from dashboard import dashboard  # noqa: E402
 from metrics import SECTIONS  # noqa: E402

@@ -1,7 +1,7 @@
 """Records what a real TiDB stores and answers, for the tests that run without servers.
 
     python -m interop.tidb.record golden KIND      a small archive in tests/golden/tidb
-    python -m interop.tidb.record full KIND FOLDER the whole workload; FOLDER/rows replaces app/rows/tests/recorded
+    python -m interop.tidb.record full KIND FOLDER the whole workload; FOLDER/rows replaces ops/rows/tests/recorded
 """
 
 import argparse

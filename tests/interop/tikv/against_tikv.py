@@ -27,7 +27,7 @@ from interop.launchers.tikv_stores import LOG_START_FLAGS, TikvCluster, TikvFlee
 from interop.pd.against_pd_members import MEMBERS, replace_members
 from interop.tikv.living_volume import LivingVolumes
 
-sys.path.insert(0, str(ROOT / "demo"))
+sys.path.insert(0, str(ROOT / "examples" / "demo"))
 import demo  # noqa: E402
 
 FLUSH_SECONDS = 5
