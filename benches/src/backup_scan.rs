@@ -9,28 +9,27 @@ use std::time::Duration;
 use futures::FutureExt;
 use pitr_cluster::stores::StoreChannels;
 use pitr_format::Ts;
-use pitr_foundation::cluster::Cluster;
-use pitr_operations::snapshot::backup::{self, Progress};
 use pitr_playground::{Playground, PlaygroundConfig};
 use pitr_proto::backup::backup_client::BackupClient;
 use pitr_proto::backup::{BackupRequest, StorageBackend};
+use pitr_reader::CheckedState;
 use pitr_restore::Options;
 use pitr_restore::registration::{RegisteredRestore, Registration};
 use pitr_restore::write::write;
 use pitr_restore_worker::Env;
+use pitr_snapshots::backup::{self, Progress};
 use pitr_storage::cloud::CloudAccess;
 use pitr_storage::{backend_of_url, open_url};
-use pitr_timeline::CheckedState;
+use pitr_tikv::cluster::Cluster;
 use tempfile::TempDir;
 
-use crate::Result;
-use crate::base;
 use crate::bench::Bench;
 use crate::capture::runtime;
 use crate::check::expect_count;
 use crate::clock::timed_async;
 use crate::limits::Corpus;
 use crate::rows::Shape;
+use crate::{Result, base};
 
 /// A cluster that holds the records.
 struct Source {

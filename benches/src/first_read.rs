@@ -5,12 +5,14 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use bytes::Bytes;
 use pitr_archive::{catalog, meta_index};
+use pitr_catalog::{Timeline, When};
 use pitr_format::catalog::seal_sums::SealSum;
 use pitr_format::chain::{ChainLink, ChainNote, CoveredRange, EarlierMetas};
 use pitr_format::meta::{build_group, build_metadata, encode_metadata};
@@ -20,12 +22,12 @@ use pitr_format::seal::{self, SealPart, SealedMeta, Seals};
 use pitr_format::sha256::Sha256;
 use pitr_format::write_cf::WriteRecord;
 use pitr_format::{EncodedKey, EncodedRange, Ts};
-use pitr_operations::past::{Access, Options, PastData};
 use pitr_proto::backup::{CompressionType, DataFileGroup, DataFileInfo, FileType};
+use pitr_queries::{Access, Options, PastData};
+use pitr_reader::{KeySelection, LogSource, Purpose};
 use pitr_restore_worker::Env;
 use pitr_restore_worker::restore::Versions;
 use pitr_storage::{ObjectInfo, SharedStorage, open_url};
-use pitr_timeline::{KeySelection, LogSource, Purpose, Timeline, When};
 
 use crate::Result;
 use crate::capture::runtime;

@@ -11,13 +11,14 @@ use std::time::Instant;
 use pitr_archive::sorted::SortRequest;
 use pitr_archive::sorted::pace::Limits;
 use pitr_archive::{Archive, Env, meta_index};
+use pitr_catalog::{Timeline, When};
+use pitr_checks::replayed_state;
 use pitr_format::digest::ScanDigest;
 use pitr_format::{RecordBatch, Ts};
-use pitr_operations::log::compact::{self, LEAST_PACED_BYTES, PART_BYTES};
-use pitr_operations::snapshot::derived_snapshot;
-use pitr_operations::verification::replayed_state;
+use pitr_reader::LogSource;
+use pitr_snapshots::derived_snapshot;
 use pitr_storage::SharedStorage;
-use pitr_timeline::{LogSource, Timeline, When};
+use pitr_tasks::log::compact::{self, LEAST_PACED_BYTES, PART_BYTES};
 
 use crate::capture::runtime;
 use crate::check::expect_count;

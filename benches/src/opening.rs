@@ -2,14 +2,16 @@
 //! snapshot is a day old.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 
 use async_trait::async_trait;
 use pitr_archive::Env;
 use pitr_archive::coverage::Completeness;
-use pitr_operations::snapshot::derived_snapshot;
+use pitr_catalog::Timeline;
+use pitr_reader::LogSource;
+use pitr_snapshots::derived_snapshot;
 use pitr_storage::{SharedStorage, open_url};
-use pitr_timeline::{LogSource, Timeline};
 
 use crate::Result;
 use crate::capture::runtime;

@@ -3,20 +3,21 @@
 use std::convert::Infallible;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use pitr_archive::Damage;
 use pitr_archive::lineage::evidence::Depth;
+use pitr_catalog::Timeline;
 use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
 use pitr_format::seal::{SEALS_DIR, SealPart};
-use pitr_foundation::time;
-use pitr_operations::retention::period::Expiry;
+use pitr_notation::time;
+use pitr_recovery_window::{ArchiveFacts, Stretch};
+use pitr_retention::period::Expiry;
 use pitr_storage::SharedStorage;
-use pitr_timeline::Timeline;
-use pitr_timeline::recovery_window::{ArchiveFacts, Stretch};
 use tokio::time::{Instant, sleep};
 
 use crate::destination::{self, open_copy};

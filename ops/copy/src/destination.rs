@@ -7,6 +7,9 @@ use pitr_archive::lineage::evidence::Depth;
 use pitr_archive::lineage::{self, History, Lineage, Witness};
 use pitr_archive::open::StandingClaim;
 use pitr_archive::{Archive, ArchiveError};
+use pitr_buckets::storage::is_inside;
+use pitr_catalog::catalog::refuse_lost_ranges;
+use pitr_catalog::truncation_point;
 use pitr_failure::{Code, Failure, NextCommand, advice};
 use pitr_format::catalog::{Catalog, CopyState, LogStart, SnapshotEntry, UnloggedChange};
 use pitr_format::claim::{self, Claim};
@@ -18,10 +21,7 @@ use pitr_format::object_name::{
     TRUNCATE_SAFEPOINT,
 };
 use pitr_format::{Ts, backup_meta, start_probe, truncate_safepoint};
-use pitr_foundation::storage::is_inside;
-use pitr_foundation::time;
-use pitr_timeline::catalog::refuse_lost_ranges;
-use pitr_timeline::truncation_point;
+use pitr_notation::time;
 
 use crate::forks;
 use crate::transfer::{Transfer, Write};

@@ -11,12 +11,12 @@ use pitr_archive::coverage::{self, Coverage, ProofScope};
 use pitr_archive::open::MetaNames;
 use pitr_archive::{Archive, Damage};
 use pitr_failure::Failure;
+use pitr_format::Ts;
 use pitr_format::meta_index::position;
 use pitr_format::object_name::{LOG_SUFFIX, META_DIR, log_folder};
 use pitr_format::seal::SEALS_DIR;
-use pitr_format::ts::joined;
-use pitr_format::{Ts, ts};
-use pitr_foundation::time;
+use pitr_format::ts::{self, joined};
+use pitr_notation::time;
 use pitr_storage::{SharedStorage, StorageError};
 
 use crate::checkpoint::{holes_of, missed, set_missed};

@@ -8,14 +8,14 @@ use futures::{StreamExt, TryStreamExt};
 use pitr_archive::Damage;
 use pitr_archive::snapshots::Snapshot;
 use pitr_archive::stored::StoredObject;
+use pitr_catalog::snapshot_folders::{self, list_path};
+use pitr_catalog::snapshot_head::Head;
+use pitr_catalog::states::{self, State, store};
+use pitr_catalog::{Timeline, last_proof, summary};
 use pitr_failure::{Exit, Failure};
 use pitr_format::object_name::{BACKUP_LOCK, FILE_DIGESTS, SNAPSHOT_HEAD};
-use pitr_foundation::time;
+use pitr_notation::time;
 use pitr_storage::SharedStorage;
-use pitr_timeline::snapshot_folders::{self, list_path};
-use pitr_timeline::snapshot_head::Head;
-use pitr_timeline::states::{self, State, store};
-use pitr_timeline::{Timeline, last_proof, summary};
 
 use crate::transfer::{Transfer, TransferError, Write, tolerate};
 
@@ -137,7 +137,7 @@ impl<'a> Mirror<'a> {
     pub async fn record(&self, timeline: &Timeline) -> Result<(), Failure> {
         let is_intact = |path: &str| self.results.get(path) == Some(&None);
         let mut lost = Vec::from_iter(self.lost.clone());
-        lost.retain(|damage| damage.object.starts_with(pitr_timeline::states::STATES_DIR));
+        lost.retain(|damage| damage.object.starts_with(pitr_catalog::states::STATES_DIR));
         let recording = timeline.record_check(is_intact, &self.states, &lost, time::local_now());
         recording.await
     }

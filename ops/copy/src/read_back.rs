@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pitr_failure::{Code, Failure};
-use pitr_foundation::time;
-use pitr_timeline::check_ages::REREAD_AGE;
+use pitr_notation::time;
+use pitr_recovery_window::check_ages::REREAD_AGE;
 
 use crate::destination::{open_copy, update_catalog};
 use crate::repair::{self, Request};

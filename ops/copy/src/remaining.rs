@@ -1,9 +1,9 @@
 //! Estimates how much a copy still has to write, for its progress display.
 
+use pitr_buckets::listing::Listing;
+use pitr_catalog::states::STATES_DIR;
 use pitr_format::object_name::{REFERRING_SNAPSHOTS_DIR, ROOT_DIR, SNAPSHOTS_DIR};
-use pitr_foundation::listing::Listing;
 use pitr_storage::{SharedStorage, StorageError};
-use pitr_timeline::states::STATES_DIR;
 
 /// The size of the log, snapshots and states of `source`, as far as `copy` lacks them. Objects that the copy's own retention has deleted
 /// are counted, although they are not copied again.

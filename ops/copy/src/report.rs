@@ -3,8 +3,8 @@
 use pitr_archive::Damage;
 use pitr_failure::{Code, Failure, NextCommand, advice};
 use pitr_format::Ts;
-use pitr_foundation::time::Shown;
-use pitr_timeline::recovery_window::Stretch;
+use pitr_notation::time::Shown;
+use pitr_recovery_window::Stretch;
 use schemars::JsonSchema;
 use serde::Serialize;
 

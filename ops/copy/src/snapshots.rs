@@ -6,14 +6,14 @@ use std::collections::BTreeSet;
 use pitr_archive::Damage;
 use pitr_archive::lineage::evidence::Depth;
 use pitr_archive::snapshots::{Snapshot, SnapshotState};
+use pitr_catalog::catalog::describe_snapshot;
+use pitr_catalog::snapshot_folders::{folder_of, is_referring, list_path};
+use pitr_catalog::states::{record_updates, store};
+use pitr_catalog::{Timeline, base};
 use pitr_failure::Failure;
 use pitr_format::Ts;
 use pitr_format::catalog::{Catalog, SnapshotEntry};
 use pitr_format::object_name::SNAPSHOT_HEAD;
-use pitr_timeline::catalog::describe_snapshot;
-use pitr_timeline::snapshot_folders::{folder_of, is_referring, list_path};
-use pitr_timeline::states::{record_updates, store};
-use pitr_timeline::{Timeline, base};
 
 use crate::checkpoint::missed;
 use crate::destination::{self, Pair, update_catalog};

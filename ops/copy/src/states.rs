@@ -7,13 +7,13 @@ use pitr_archive::inventory::gaps;
 use pitr_archive::lineage::evidence::Depth;
 use pitr_archive::snapshots::Snapshot;
 use pitr_archive::{Archive, Damage};
+use pitr_catalog::running::running;
+use pitr_catalog::states::merging::merge;
+use pitr_catalog::states::{Index, State, folder_of, record, store};
 use pitr_failure::Failure;
 use pitr_format::Ts;
-use pitr_foundation::time;
+use pitr_notation::time;
 use pitr_storage::SharedStorage;
-use pitr_timeline::running::running;
-use pitr_timeline::states::merging::merge;
-use pitr_timeline::states::{Index, State, folder_of, record, store};
 use tokio::time::sleep;
 
 use crate::destination;

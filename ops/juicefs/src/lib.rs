@@ -1,4 +1,4 @@
-//! The files of JuiceFS volumes at past points in time, on top of [`pitr_operations::past`]. Backups and restores need none of this: they
+//! The files of JuiceFS volumes at past points in time, on top of [`pitr_queries`]. Backups and restores need none of this: they
 //! know only which keys belong to a volume ([`pitr_volume::ranges`]).
 //!
 //! | module | what it does |

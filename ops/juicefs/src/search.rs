@@ -2,12 +2,13 @@
 
 mod pattern;
 
+use pitr_catalog::When;
 use pitr_failure::{Exit, Failure};
 use pitr_format::Ts;
-use pitr_foundation::time::Point;
-use pitr_operations::past::Options;
-use pitr_timeline::recovery_window::ArchiveFacts;
-use pitr_timeline::{LogSource, When};
+use pitr_notation::time::Point;
+use pitr_queries::Options;
+use pitr_reader::LogSource;
+use pitr_recovery_window::ArchiveFacts;
 use pitr_volume::keys::{Kind, TRASH_INODE};
 use pitr_volume::path::VolumePath;
 
@@ -67,7 +68,7 @@ impl Archived {
         self.is_behind_snapshot.then(|| {
             format!(
                 "the log ends at {}, before the newest snapshot: later changes are found only after its next flush",
-                pitr_foundation::time::line(self.end)
+                pitr_notation::time::line(self.end)
             )
         })
     }

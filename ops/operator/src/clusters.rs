@@ -6,7 +6,7 @@ use k8s_openapi::api::core::v1::Secret;
 use parking_lot::Mutex;
 use pitr_cluster::net::pd_address;
 use pitr_cluster::tls::Security;
-use pitr_foundation::cluster::Cluster;
+use pitr_tikv::cluster::Cluster;
 
 use crate::credentials::Certificates;
 use crate::location::version;

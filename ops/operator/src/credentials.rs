@@ -33,7 +33,7 @@ pub const TIDB_OPERATOR_KEYS: [(&str, &str); 3] = [
 /// How storages are reached with the variables in a Secret; without one, with the identity of this pod or its node.
 pub fn cloud_access(secret: Option<&Secret>) -> CloudAccess {
     let data = secret.and_then(|secret| secret.data.as_ref());
-    pitr_foundation::logins::cloud_access(&|name| {
+    pitr_buckets::logins::cloud_access(&|name| {
         let data = data?;
         let other_name = || {
             let mut names = TIDB_OPERATOR_KEYS.iter();

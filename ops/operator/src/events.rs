@@ -2,8 +2,7 @@
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::runtime::events::{Event, EventType};
-
-use pitr_timeline::last_runs::Outcome;
+use pitr_recovery_window::last_runs::Outcome;
 
 use crate::job_progress::FAILED;
 use crate::kinds::ProtectedClusterStatus;

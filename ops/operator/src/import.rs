@@ -485,7 +485,7 @@ fn schedule_of(schedule: &str) -> Option<(&'static str, String)> {
         "@hourly" => "0 * * * *",
         fields => fields,
     };
-    let known: Result<pitr_foundation::time::Schedule, _> = fields.parse();
+    let known: Result<pitr_notation::time::Schedule, _> = fields.parse();
     known.ok()?;
     Some(("snapshotSchedule", fields.to_owned()))
 }

@@ -15,8 +15,8 @@
 //! | [`run`](mod@run) | the loop |
 //! | [`metrics`] | the statuses for Prometheus |
 //!
-//! Long work runs in pods, as commands of `tikv-pitr` that continue after a restart. This process only reads clusters and archives, by
-//! [`pitr_operations`], and may end at any moment.
+//! Long work runs in pods, as commands of `tikv-pitr` that continue after a restart. This process only reads clusters and archives,
+//! and may end at any moment.
 
 pub mod api;
 pub mod chart;
@@ -46,7 +46,7 @@ pub mod standby;
 pub mod storage_location;
 pub mod verification;
 
-use pitr_foundation::time::utc_second;
+use pitr_notation::time::utc_second;
 
 /// The second of a TSO, as statuses show it (RFC 3339, UTC).
 fn second_of(tso: u64) -> String {

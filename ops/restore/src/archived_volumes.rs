@@ -11,19 +11,19 @@ use futures::{StreamExt, TryStreamExt};
 use pitr_archive::fetch::FetchError;
 use pitr_archive::plan::{Read, Slice};
 use pitr_archive::records::{self, ReadError};
+use pitr_catalog::base;
+use pitr_catalog::volumes_read::{History, VolumesRead};
 use pitr_failure::restore::{plan_failure, restore_failure};
 use pitr_failure::{Code, Failure};
 use pitr_format::record::RecordIter;
 use pitr_format::{Cf, Ts};
-use pitr_foundation::{juicefs, ranges, time};
+use pitr_notation::{ranges, time};
+use pitr_reader::{CheckedState, LogState};
+use pitr_recovery_window::ArchiveFacts;
 use pitr_restore_worker::base::Base;
 use pitr_restore_worker::restore::{KnownFiles, MemoryLedger, SharedRestore, Versions};
 use pitr_restore_worker::{Damage, Env, Plan, Progress, RestoreError, RestoreOptions, Window};
-use pitr_timeline::CheckedState;
-use pitr_timeline::LogState;
-use pitr_timeline::base;
-use pitr_timeline::recovery_window::ArchiveFacts;
-use pitr_timeline::volumes_read::{History, VolumesRead};
+use pitr_tikv::juicefs;
 
 /// Requests to the storage at a time.
 const MAX_CONCURRENT_READS: usize = 8;

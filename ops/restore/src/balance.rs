@@ -7,8 +7,8 @@ use bytes::Bytes;
 use futures::{StreamExt, stream};
 use pitr_cluster::pd::{PdError, Region, RegionListing};
 use pitr_format::EncodedRange;
-use pitr_foundation::cluster::{Cluster, pages};
 use pitr_proto::metapb::PeerRole;
+use pitr_tikv::cluster::{Cluster, pages};
 use serde_json::{Value, json};
 
 /// Moves that are requested at a time.

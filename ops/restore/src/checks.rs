@@ -7,15 +7,15 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use pitr_catalog::time_gate::{CLOCK_TOLERANCE, Limit, wait_for_clock};
 use pitr_cluster::kv::{Leftover, LeftoverKind};
 use pitr_cluster::pd::RegionListing;
 use pitr_cluster::tasks::imports;
 use pitr_failure::{Code, Failure};
 use pitr_format::write_cf::WriteType;
 use pitr_format::{EncodedRange, Ts};
-use pitr_foundation::cluster::{Cluster, reachability};
 use pitr_proto::metapb;
-use pitr_timeline::time_gate::{CLOCK_TOLERANCE, Limit, wait_for_clock};
+use pitr_tikv::cluster::{Cluster, reachability};
 use tokio::time::sleep;
 
 use super::identity::Subject;

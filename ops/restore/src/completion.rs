@@ -5,11 +5,11 @@ use std::time::Duration;
 use pitr_failure::{Advice, Code, Failure};
 use pitr_format::Ts;
 use pitr_format::digest::PairChecksum;
-use pitr_foundation::cluster::Cluster;
-use pitr_foundation::ranges::RawRange;
-use pitr_foundation::time;
+use pitr_notation::ranges::RawRange;
+use pitr_notation::time;
+use pitr_reader::{CheckedState, KeySelection, Purpose, RequestedTime};
 use pitr_restore_worker::restore::Versions;
-use pitr_timeline::{CheckedState, KeySelection, Purpose, RequestedTime};
+use pitr_tikv::cluster::Cluster;
 use serde::{Deserialize, Serialize};
 
 use super::identity::Identity;

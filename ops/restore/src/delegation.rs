@@ -1,7 +1,8 @@
 //! Decides what a restore into a cluster leaves to the stores and to the workers of its target.
 
-use pitr_foundation::StorageUrl;
-use pitr_timeline::{Begin, KeySelection, LogSource, base};
+use pitr_buckets::StorageUrl;
+use pitr_catalog::base;
+use pitr_reader::{Begin, KeySelection, LogSource};
 
 use super::Options;
 use super::store_access::StoreAccess;

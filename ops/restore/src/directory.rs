@@ -9,17 +9,18 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use pitr_archive::coverage::Completeness;
+use pitr_buckets::json;
+use pitr_buckets::storage::{is_confidential, private_files};
 use pitr_failure::{Advice, Code, Failure};
 use pitr_format::{EncodedRange, tidb_keys};
-use pitr_foundation::storage::{is_confidential, private_files};
-use pitr_foundation::{json, time};
+use pitr_notation::time;
+use pitr_reader::tidb::{DdlReport, unreadable};
+use pitr_reader::{CheckedState, LogSource, Purpose, Writing};
 use pitr_restore_worker::Progress;
 use pitr_restore_worker::browse::versions_of;
 use pitr_restore_worker::digest::quick_digest;
 use pitr_restore_worker::engine::rocks::RocksEngine;
 use pitr_restore_worker::target::EngineTarget;
-use pitr_timeline::tidb::{DdlReport, unreadable};
-use pitr_timeline::{CheckedState, LogSource, Purpose, Writing};
 use schemars::JsonSchema;
 use serde::Serialize;
 

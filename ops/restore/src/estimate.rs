@@ -6,11 +6,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use pitr_failure::Failure;
-use pitr_foundation::cluster::Cluster;
+use pitr_reader::{CheckedState, Writing};
 use pitr_restore_worker::Progress;
 use pitr_restore_worker::restore::Versions;
 use pitr_restore_worker::target::Target;
-use pitr_timeline::{CheckedState, Writing};
+use pitr_tikv::cluster::Cluster;
 use schemars::JsonSchema;
 use serde::Serialize;
 use tokio::time::timeout;

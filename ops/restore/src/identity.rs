@@ -3,15 +3,15 @@
 
 use bytes::Bytes;
 use pitr_archive::lineage::{self, History, Lineage, Witness};
+use pitr_buckets::json;
 use pitr_cluster::tasks::imports;
 use pitr_failure::Failure;
 use pitr_format::sha256::Sha256;
 use pitr_format::{EncodedRange, Ts};
-use pitr_foundation::json;
-use pitr_foundation::ranges::{self, RawRange};
-use pitr_foundation::time::{self, Point};
+use pitr_notation::ranges::{self, RawRange};
+use pitr_notation::time::{self, Point};
+use pitr_reader::{Begin, CheckedState, LogSource, RequestedTime};
 use pitr_restore_worker::restore::Versions;
-use pitr_timeline::{Begin, CheckedState, LogSource, RequestedTime};
 use serde::{Deserialize, Serialize};
 
 /// The part of an [`Identity`] that all versions store. Processes register under its digest, so its JSON form must not change.

@@ -7,14 +7,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use pitr_buckets::json;
 use pitr_cluster::etcd::op;
 use pitr_cluster::tasks::imports::{self, RestoreKey};
 use pitr_failure::{Code, Failure};
 use pitr_format::{EncodedRange, Ts};
-use pitr_foundation::cluster::Cluster;
-use pitr_foundation::json;
-use pitr_foundation::tikv_version::has_unsafe_ingest;
-use pitr_foundation::tikv_version::table::UNSAFE_INGEST;
+use pitr_tikv::cluster::Cluster;
+use pitr_tikv::tikv_version::has_unsafe_ingest;
+use pitr_tikv::tikv_version::table::UNSAFE_INGEST;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 use uuid::Uuid;

@@ -11,7 +11,7 @@ use std::time::Duration;
 use pitr_cluster::import::ImportClient;
 use pitr_cluster::stores::StoreChannels;
 use pitr_failure::chain;
-use pitr_foundation::cluster::Cluster;
+use pitr_tikv::cluster::Cluster;
 use tokio::task::JoinSet;
 
 /// Half of the time after which a store falls back.

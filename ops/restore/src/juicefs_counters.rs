@@ -1,5 +1,5 @@
 //! Keeps restored JuiceFS volumes from harming the originals: they get names of their own for the files that they write next, and a
-//! [guard](pitr_foundation::juicefs::ownership) against deletions.
+//! [guard](pitr_tikv::juicefs::ownership) against deletions.
 //!
 //! A restored volume shares its bucket with the living one, and both would count on from the same number: what one writes
 //! would replace files of the other. So a restored volume counts on from a number that no volume reaches: the millisecond of
@@ -14,9 +14,9 @@ use bytes::Bytes;
 use pitr_failure::Failure;
 use pitr_format::digest::ScanDigest;
 use pitr_format::{EncodedKey, EncodedRange, Ts};
-use pitr_foundation::cluster::Cluster;
-use pitr_foundation::juicefs;
-use pitr_foundation::juicefs::ownership::{self, Values};
+use pitr_tikv::cluster::Cluster;
+use pitr_tikv::juicefs;
+use pitr_tikv::juicefs::ownership::{self, Values};
 
 /// Log2 of the names for each millisecond between two restores.
 const NAMES_PER_MS_BITS: u32 = 20;

@@ -8,15 +8,17 @@
 
 use std::time::Duration;
 
+use pitr_buckets::json;
 use pitr_cluster::etcd::op;
 use pitr_cluster::tasks::import_events::Import;
 use pitr_cluster::tasks::imports;
 use pitr_failure::Failure;
 use pitr_format::Ts;
-use pitr_foundation::cluster::Cluster;
-use pitr_foundation::ranges::{self, RawRange};
-use pitr_foundation::{json, juicefs, time};
+use pitr_notation::ranges::{self, RawRange};
+use pitr_notation::time;
 use pitr_proto::etcdserverpb::RequestOp;
+use pitr_tikv::cluster::Cluster;
+use pitr_tikv::juicefs;
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 

@@ -5,7 +5,8 @@
 
 use std::collections::BTreeSet;
 use std::num::NonZero;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::thread::available_parallelism;
 
 use bytes::Bytes;
@@ -13,11 +14,11 @@ use futures::{StreamExt, TryStreamExt, stream};
 use pitr_failure::{Argument, Code, Failure, advice, chain, command};
 use pitr_format::Ts;
 use pitr_format::digest::{QuickDigest, ScanDigest};
-use pitr_foundation::cluster::{Cluster, scan};
-use pitr_foundation::juicefs;
-use pitr_foundation::plural::counted;
-use pitr_foundation::ranges::{self, RawRange};
+use pitr_notation::plural::counted;
+use pitr_notation::ranges::{self, RawRange};
 use pitr_restore_worker::restore::ExpectedPart;
+use pitr_tikv::cluster::{Cluster, scan};
+use pitr_tikv::juicefs;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;

@@ -8,19 +8,18 @@ use std::time::Duration;
 use async_trait::async_trait;
 use futures::{StreamExt, TryStreamExt, stream};
 use parking_lot::Mutex;
+use pitr_catalog::volumes_read::VolumesRead;
 use pitr_failure::restore::target_error;
 use pitr_failure::{Code, Exit, Failure};
 use pitr_format::{EncodedRange, Ts};
-use pitr_foundation::cluster::Cluster;
 use pitr_restore_worker::restore::{Ledger, MemoryLedger, Partition, RestoredPartition};
 use pitr_restore_worker::target::TargetError;
-use pitr_timeline::volumes_read::VolumesRead;
+use pitr_tikv::cluster::Cluster;
 use tokio::time::{Instant, sleep};
 
-use super::StopSignal;
-use super::juicefs_counters;
 use super::proof::{Proof, ProvenRanges, Verifier, concurrent_read_backs};
 use super::stalls::{RETRY_INTERVAL, STALLED_AFTER, Stalls};
+use super::{StopSignal, juicefs_counters};
 
 /// How long a target is waited for that cannot be read: a store may restart, or be away for a while.
 const WAIT_FOR_TARGET: Duration = Duration::from_secs(15 * 60);

@@ -8,17 +8,18 @@
 //! A restore of one volume next to live data goes into keys that a log may cover: that log is informed first
 //! ([`super::ingest_notes`]). The removal of such a volume is registered in the same way.
 
-use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
+use std::sync::atomic::AtomicI64;
+use std::sync::atomic::Ordering::Relaxed;
 
 use pitr_authority::process::{ProcessName, host_name};
+use pitr_catalog::ingest_notes::{NotedLog, end_notes_of, inform_logs};
 use pitr_cluster::etcd::compare;
 use pitr_cluster::tasks::imports::{self, RestoreKey};
 use pitr_cluster::tasks::{Task, keys};
 use pitr_failure::{Code, Failure, advice, command};
 use pitr_format::{EncodedRange, Ts};
-use pitr_foundation::cluster::Cluster;
 use pitr_proto::etcdserverpb::{Compare, RequestOp};
-use pitr_timeline::ingest_notes::{NotedLog, end_notes_of, inform_logs};
+use pitr_tikv::cluster::Cluster;
 use tokio::sync::OnceCell;
 use uuid::Uuid;
 

@@ -1,14 +1,13 @@
 //! What is printed about a restore: the documents of `restore point` and `restore txn`.
 
 use pitr_archive::coverage::Completeness;
+use pitr_catalog::base::BaseReport;
 use pitr_failure::Advice;
-use pitr_foundation::cluster::raw_keys::RawKeys;
-use pitr_foundation::time;
+use pitr_notation::time;
+use pitr_reader::tidb::DdlReport;
+use pitr_reader::{CheckedState, LogState};
 use pitr_restore_worker::filter::Filtered;
-use pitr_timeline::CheckedState;
-use pitr_timeline::LogState;
-use pitr_timeline::base::BaseReport;
-use pitr_timeline::tidb::DdlReport;
+use pitr_tikv::cluster::raw_keys::RawKeys;
 use schemars::JsonSchema;
 use serde::Serialize;
 

@@ -7,8 +7,8 @@
 use std::time::Duration;
 
 use pitr_format::EncodedRange;
-use pitr_foundation::cluster::{Cluster, pages};
-use pitr_foundation::tikv_version::table::LABEL_STOPS_REPAIR;
+use pitr_tikv::cluster::{Cluster, pages};
+use pitr_tikv::tikv_version::table::LABEL_STOPS_REPAIR;
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};

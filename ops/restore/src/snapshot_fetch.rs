@@ -13,13 +13,13 @@ use pitr_cluster::pd::Region;
 use pitr_env::SystemClock;
 use pitr_failure::{Failure, chain};
 use pitr_format::{Cf, Class, EncodedRange};
-use pitr_foundation::cluster::Cluster;
-use pitr_foundation::tikv_version::table::NO_DOWNLOAD_REWRITE;
 use pitr_proto::backup::File;
 use pitr_proto::import_sstpb::{DownloadRequest, Range, SstMeta};
 use pitr_proto::metapb;
 use pitr_restore_worker::base::Base;
 use pitr_restore_worker::target::TargetError;
+use pitr_tikv::cluster::Cluster;
+use pitr_tikv::tikv_version::table::NO_DOWNLOAD_REWRITE;
 use tokio::sync::OnceCell;
 use tokio::time::Instant;
 

@@ -10,19 +10,20 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::try_join_all;
 use pitr_authority::process::ProcessName;
+use pitr_buckets::json;
 use pitr_cluster::import::{ImportClient, ImportError};
 use pitr_cluster::pd::Region;
 use pitr_env::SystemRandom;
 use pitr_failure::{Code, Failure, chain};
 use pitr_format::{Cf, Class, EncodedKey, EncodedRange, Ts, object_name, place};
-use pitr_foundation::cluster::Cluster;
-use pitr_foundation::{json, time};
+use pitr_notation::time;
 use pitr_proto::backup::storage_backend::Backend;
 use pitr_proto::backup::{Local, StorageBackend};
 use pitr_proto::import_sstpb::{Range, SstMeta};
@@ -31,6 +32,7 @@ use pitr_restore_worker::sst::{SstError, SstFile, SstWriter};
 use pitr_restore_worker::target::TargetError;
 use pitr_storage::cloud::CloudAccess;
 use pitr_storage::{Location, Payload, Segment, SharedStorage, StorageError};
+use pitr_tikv::cluster::Cluster;
 use serde::{Deserialize, Serialize};
 use tokio::fs::File;
 use tokio::sync::Mutex;
@@ -68,7 +70,7 @@ impl Staging {
         clouds: &CloudAccess,
         read: &[StorageBackend],
     ) -> Result<Self, Failure> {
-        pitr_foundation::storage::refuse_archive_tiers(&backend)?;
+        pitr_buckets::storage::refuse_archive_tiers(&backend)?;
         let location = Location::from_backend(&backend)?;
         let in_the_way = |what| Failure::new(Code::StagingInTheWay, what).at(location.uri());
         let real = real_place(&backend);
@@ -96,7 +98,7 @@ fn real_place(backend: &StorageBackend) -> StorageBackend {
     let Some(Backend::Local(local)) = &backend.backend else {
         return backend.clone();
     };
-    let path = pitr_foundation::storage::without_links(Path::new(&local.path));
+    let path = pitr_buckets::storage::without_links(Path::new(&local.path));
     StorageBackend {
         backend: Some(Backend::Local(Local {
             path: path.to_string_lossy().into_owned(),

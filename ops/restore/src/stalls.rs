@@ -8,10 +8,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use pitr_format::Class;
-use pitr_foundation::cluster::Cluster;
-use pitr_foundation::cluster::reachability::{self, StoreProbe};
 use pitr_proto::metapb::Store;
 use pitr_restore_worker::target::TargetError;
+use pitr_tikv::cluster::Cluster;
+use pitr_tikv::cluster::reachability::{self, StoreProbe};
 use tokio::sync::OnceCell;
 use tokio::time::{Instant, sleep};
 

@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::join_all;
+use pitr_buckets::StorageUrl;
 use pitr_cluster::import::{ImportClient, ImportError};
 use pitr_failure::{Code, Failure, chain};
 use pitr_format::cipher::DataKey;
 use pitr_format::sha256::Sha256;
 use pitr_format::{Cf, Ts};
-use pitr_foundation::StorageUrl;
 use pitr_proto::backup::{CipherInfo, StorageBackend};
 use pitr_proto::import_sstpb::{DownloadRequest, RewriteRule, SstMeta};
 use pitr_proto::metapb::Region;

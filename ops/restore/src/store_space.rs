@@ -1,10 +1,10 @@
 //! Whether the disks of a target have room for a restore: asked before the first byte, since they could be full after hours.
 
 use pitr_failure::{Code, Failure};
-use pitr_foundation::cluster::{Cluster, pages};
+use pitr_reader::CheckedState;
 use pitr_restore_worker::base::Base;
 use pitr_restore_worker::restore::Versions;
-use pitr_timeline::CheckedState;
+use pitr_tikv::cluster::{Cluster, pages};
 use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::Value;

@@ -8,6 +8,10 @@
 //! attempt left behind is dropped by the store. Ingesting the same records twice is harmless.
 
 use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -17,21 +21,16 @@ use pitr_failure::restore::target_error;
 use pitr_failure::{Failure, chain};
 use pitr_format::key_version::KeyVersion;
 use pitr_format::{Class, EncodedRange};
-use pitr_foundation::cluster::Cluster;
 use pitr_proto::backup::File;
 use pitr_proto::import_sstpb::{Range, SstMeta};
 use pitr_restore_worker::base::Base;
 use pitr_restore_worker::sst::SstFile;
 use pitr_restore_worker::target::{Target, TargetError, TargetRegion, VersionInput};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::time::Duration;
+use pitr_tikv::cluster::Cluster;
 use tokio::io::AsyncReadExt;
 use tokio::sync::OnceCell;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::balance;
-use super::checks;
 use super::registration::Registration;
 use super::scheduling::PausedScheduling;
 use super::snapshot_fetch::SnapshotFetch;
@@ -39,8 +38,8 @@ use super::spread_regions::Spreader;
 use super::staging::{Staged, unreadable};
 use super::stalls::{RETRY_INTERVAL, Stalls, TARGET_TIMEOUT};
 use super::store_access::sst_meta;
-use super::transactions;
 use super::workers::connection::Connection;
+use super::{balance, checks, transactions};
 
 /// Files of a snapshot that are ingested together. Small regions have small ones.
 const FILES_OF_AN_INGEST: usize = 32;

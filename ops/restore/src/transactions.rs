@@ -6,11 +6,11 @@
 use bytes::Bytes;
 use pitr_failure::{Code, Failure, chain};
 use pitr_format::key_version::KeyVersion;
-use pitr_foundation::cluster::Cluster;
-use pitr_foundation::tikv_version::has_unsafe_ingest;
-use pitr_foundation::tikv_version::table::UNSAFE_INGEST;
 use pitr_restore_worker::restore::Versions;
 use pitr_restore_worker::target::{TargetError, VersionInput};
+use pitr_tikv::cluster::Cluster;
+use pitr_tikv::tikv_version::has_unsafe_ingest;
+use pitr_tikv::tikv_version::table::UNSAFE_INGEST;
 
 /// Each chunk of versions becomes one transaction, which is one Raft entry.
 pub const INPUT: VersionInput = VersionInput {

@@ -7,10 +7,11 @@
 use pitr_cluster::tasks::imports::REMOVAL_NAME;
 use pitr_failure::{Code, Failure};
 use pitr_format::{EncodedRange, Ts};
-use pitr_foundation::cluster::Cluster;
-use pitr_foundation::{juicefs, time};
+use pitr_notation::time;
+use pitr_reader::VolumeRename;
 use pitr_storage::cloud::CloudAccess;
-use pitr_timeline::VolumeRename;
+use pitr_tikv::cluster::Cluster;
+use pitr_tikv::juicefs;
 use schemars::JsonSchema;
 use serde::Serialize;
 use uuid::Uuid;

@@ -5,15 +5,16 @@
 //! ([`super::volume_removal`]). Logs that cover the keys are informed first ([`super::ingest_notes`]).
 
 use pitr_authority::process::ProcessName;
+use pitr_buckets::json;
 use pitr_cluster::etcd::{compare, op};
 use pitr_cluster::tasks::imports;
 use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
-use pitr_foundation::cluster::Cluster;
-use pitr_foundation::{json, time};
+use pitr_notation::time;
 use pitr_proto::etcdserverpb::RequestOp;
+use pitr_reader::VolumeRename;
 use pitr_storage::cloud::CloudAccess;
-use pitr_timeline::VolumeRename;
+use pitr_tikv::cluster::Cluster;
 use serde::{Deserialize, Serialize};
 
 use super::completion::Completion;

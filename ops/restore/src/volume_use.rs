@@ -6,9 +6,10 @@ use std::time::Duration;
 
 use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
-use pitr_foundation::cluster::Cluster;
-use pitr_foundation::ranges::RawRange;
-use pitr_foundation::{juicefs, time};
+use pitr_notation::ranges::RawRange;
+use pitr_notation::time;
+use pitr_tikv::cluster::Cluster;
+use pitr_tikv::juicefs;
 
 /// Refuses a volume that clients have mounted for writing; others leave no trace in the metadata. Sessions that were
 /// restored with it are those of the living volume.

@@ -7,17 +7,19 @@ use std::sync::atomic::AtomicU64;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
+use pitr_catalog::summary;
 use pitr_cluster::import::ImportClient;
 use pitr_cluster::stores::StoreChannels;
 use pitr_failure::restore::{interrupted, stopped};
 use pitr_failure::{Code, Failure};
-use pitr_foundation::cluster::Cluster;
-use pitr_foundation::cluster::rate::{self, Limited};
-use pitr_foundation::{juicefs, ranges};
+use pitr_notation::ranges;
+use pitr_reader::{CheckedState, Writing};
 use pitr_restore_worker::restore::{KnownFiles, MemoryLedger, Outcome};
 use pitr_restore_worker::sst::rocks::RocksSstFactory;
 use pitr_restore_worker::{Progress, Report, RestoreOptions};
-use pitr_timeline::{CheckedState, Writing, summary};
+use pitr_tikv::cluster::Cluster;
+use pitr_tikv::cluster::rate::{self, Limited};
+use pitr_tikv::juicefs;
 
 use super::import_mode::ImportMode;
 use super::ledger::PdLedger;

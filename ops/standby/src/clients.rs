@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
+use pitr_catalog::time_gate::{Limit, wait_for_clock};
 use pitr_cluster::kv::BACKUP_AGE;
 use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
-use pitr_foundation::ranges::RawRange;
-use pitr_foundation::time;
-use pitr_timeline::time_gate::{Limit, wait_for_clock};
+use pitr_notation::ranges::RawRange;
+use pitr_notation::time;
 use tokio::time::Instant;
 
 use crate::cluster::{Change, LateRequests, StandbyCluster};

@@ -8,15 +8,16 @@ use bytes::Bytes;
 use futures::future::LocalBoxFuture;
 use futures::stream::BoxStream;
 use pitr_archive::Archive;
+use pitr_catalog::Timeline;
 pub use pitr_cluster::kv::Change;
 pub use pitr_coordinator::store_counts::Readings;
 use pitr_failure::Failure;
 use pitr_format::Ts;
 use pitr_format::key_version::KeyVersion;
-use pitr_foundation::ranges::RawRange;
+use pitr_notation::ranges::RawRange;
+use pitr_reader::CheckedState;
 use pitr_restore::store_access::StoreAccess;
 use pitr_restore_worker::target::Target;
-use pitr_timeline::{CheckedState, Timeline};
 
 /// Pages of keys and values in ascending order.
 pub type Pages = BoxStream<'static, Result<Vec<(Bytes, Bytes)>, Failure>>;

@@ -4,14 +4,15 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use futures::TryStreamExt;
+use pitr_catalog::{Timeline, When};
 use pitr_failure::Failure;
 use pitr_format::Ts;
-use pitr_foundation::ranges::{self, RawRange};
-use pitr_foundation::time;
-use pitr_operations::past::key_join::{KeyJoin, KeyPair, Pages};
-use pitr_operations::past::key_reader::KeyReader;
-use pitr_operations::past::{self, Access};
-use pitr_timeline::{Begin, CheckedState, LogSource, Timeline, When};
+use pitr_notation::ranges::{self, RawRange};
+use pitr_notation::time;
+use pitr_queries::Access;
+use pitr_queries::key_join::{KeyJoin, KeyPair, Pages};
+use pitr_queries::key_reader::KeyReader;
+use pitr_reader::{Begin, CheckedState, LogSource};
 use pitr_volume::ranges::{Mark, mark_of};
 use pitr_volume::setting::Setting;
 
@@ -35,7 +36,7 @@ pub(crate) async fn open(
         Some(base) => Begin::Given(Box::new(base.clone())),
         None => Begin::LogOnly,
     };
-    let options = past::Options {
+    let options = pitr_queries::Options {
         temp_dir: standby.temp_dir.clone(),
         cache_bytes: 0,
         access: Access::Scan,

@@ -5,10 +5,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use pitr_catalog::Timeline;
 use pitr_failure::{Advice, Code, Exit, Failure, advice, command};
 use pitr_format::Ts;
-use pitr_foundation::time;
-use pitr_timeline::Timeline;
+use pitr_notation::time;
 use tokio::time::sleep;
 
 use crate::cluster::StandbyCluster;

@@ -34,11 +34,11 @@ mod upkeep;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use pitr_catalog::Timeline;
 use pitr_failure::Failure;
 use pitr_restore_worker::Env;
 use pitr_restore_worker::sst::Tables;
 use pitr_storage::SharedStorage;
-use pitr_timeline::Timeline;
 
 pub use cluster::LoadOptions;
 use cluster::StandbyCluster;

@@ -1,17 +1,15 @@
 //! Chooses the next step of a standby. It reads the archive, and no cluster.
 
-use pitr_timeline::LogSource;
 use std::time::Duration;
 
 use pitr_archive::inventory::{gaps, tail};
 use pitr_archive::lineage::Lineage;
 use pitr_archive::verdict::Origin;
+use pitr_catalog::{Timeline, When, doubts};
 use pitr_failure::{Code, Failure};
 use pitr_format::{EncodedRange, Ts};
-use pitr_foundation::time;
-use pitr_timeline::{
-    Begin, CheckedState, KeySelection, Policy, Purpose, Timeline, Warning, When, doubts,
-};
+use pitr_notation::time;
+use pitr_reader::{Begin, CheckedState, KeySelection, LogSource, Policy, Purpose, Warning};
 
 use crate::seat::Seat;
 use crate::state::{Cause, Content, Data, Position, StepKind, Unproven};

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use pitr_failure::{Advice, Code, Failure, advice, command};
 use pitr_format::Ts;
-use pitr_foundation::{ranges, time};
+use pitr_notation::{ranges, time};
 use tokio::time::timeout;
 
 use crate::clients;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use pitr_failure::{Advice, Code, Failure, advice, command};
 use pitr_format::Ts;
-use pitr_foundation::time::{self, Shown};
+use pitr_notation::time::{self, Shown};
 use schemars::JsonSchema;
 use serde::Serialize;
 

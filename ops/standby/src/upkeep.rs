@@ -5,19 +5,18 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use pitr_archive::Archive;
+use pitr_catalog::holds::{self, STANDBY_PIN_PREFIX};
 use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
-use pitr_foundation::time;
-use pitr_operations::past::key_join::KeyJoin;
-use pitr_timeline::holds::STANDBY_PIN_PREFIX;
-use pitr_timeline::{Begin, holds};
+use pitr_notation::time;
+use pitr_queries::key_join::KeyJoin;
+use pitr_reader::Begin;
 use tokio::time::{Instant, sleep};
 
-use crate::compare;
 use crate::executor::CURSOR_INTERVAL;
 use crate::seat::Seat;
 use crate::state::{Cause, Compared, Cursor, Position, State};
-use crate::{FollowOptions, Source, Standby, clients, plan};
+use crate::{FollowOptions, Source, Standby, clients, compare, plan};
 
 /// The pause of the jobs that change the archive or the GC safepoint, and that of those which only read.
 const LONG_PAUSE: Duration = Duration::from_secs(600);

@@ -1,4 +1,4 @@
-//! The tables of TiDB at past points in time, without a cluster. [`pitr_operations::past`] reads the keys, and [`pitr_rows`] decodes them.
+//! The tables of TiDB at past points in time, without a cluster. [`pitr_queries`] reads the keys, and [`pitr_rows`] decodes them.
 //!
 //! | module | what it does |
 //! |---|---|

@@ -6,12 +6,12 @@
 use bytes::Bytes;
 use pitr_failure::{Code, Failure};
 use pitr_format::{Ts, tidb_keys};
-use pitr_foundation::cluster::Cluster;
-use pitr_foundation::{ranges, time};
+use pitr_notation::{ranges, time};
 use pitr_rows::catalog::{Database, Table};
 use pitr_rows::keys::{self, MetaKey};
 use pitr_rows::row::{Decoder, encode_strings};
 use pitr_rows::value::Value;
+use pitr_tikv::cluster::Cluster;
 
 use crate::table::decoding_failure;
 

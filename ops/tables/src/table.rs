@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
-use pitr_foundation::ranges::RawRange;
+use pitr_notation::ranges::RawRange;
 use pitr_rows::catalog::{self, Database, Partition};
 use pitr_rows::{Error, keys};
 

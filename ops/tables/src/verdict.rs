@@ -8,10 +8,11 @@
 //! the index, and the rows are unproven until the next snapshot.
 
 use pitr_archive::verdict::{Cause, Gap, Grade, Purpose};
+use pitr_catalog::doubts;
 use pitr_failure::{Code, Failure};
-use pitr_foundation::time;
-use pitr_timeline::tidb::Period;
-use pitr_timeline::{CheckedState, Trust, Warning, doubts};
+use pitr_notation::time;
+use pitr_reader::tidb::Period;
+use pitr_reader::{CheckedState, Trust, Warning};
 
 use crate::Name;
 
@@ -144,8 +145,7 @@ mod tests {
     use pitr_failure::Exit;
     use pitr_format::Ts;
     use pitr_format::catalog::{UnloggedChange, UnloggedKind};
-
-    use pitr_timeline::Consent;
+    use pitr_reader::Consent;
 
     use super::*;
 

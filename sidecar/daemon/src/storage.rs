@@ -5,20 +5,20 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use pitr_archive::{Archive, Env};
+use pitr_buckets::StorageUrl;
+use pitr_buckets::storage::{keys_of_task, open_archive_of};
+use pitr_buckets::storage_url::{environment, environment_with};
 use pitr_capture::OpenStorage;
+use pitr_catalog::{Timeline, base, lineage, snapshot_folders};
 use pitr_encryption::Keys;
 use pitr_failure::Failure;
 use pitr_format::object_name::BACKUP_META;
 use pitr_format::sha256::Sha256;
-use pitr_foundation::StorageUrl;
-use pitr_foundation::storage::{keys_of_task, open_archive_of};
-use pitr_foundation::storage_url::{environment, environment_with};
 use pitr_proto::backup::StreamBackupTaskInfo;
 use pitr_proto::backup::storage_backend::Backend;
 use pitr_restore_worker::base::Base;
 use pitr_storage::cloud::{CloudAccess, ConnectionPool};
 use pitr_storage::{Location, SharedStorage, StorageError};
-use pitr_timeline::{Timeline, base, lineage, snapshot_folders};
 
 use crate::config::{Config, StorageConfig};
 
@@ -80,7 +80,7 @@ pub(crate) fn opener_of_stores(config: &Config) -> OpenStorage {
     Arc::new(move |info| {
         let mut clouds = environment_of(&config);
         clouds.profile_region = None;
-        pitr_foundation::storage::open_task(info, &clouds)
+        pitr_buckets::storage::open_task(info, &clouds)
     })
 }
 
@@ -260,7 +260,7 @@ pub fn copy_environment() -> CloudAccess {
                 .into_owned(),
         )
     };
-    pitr_foundation::logins::cloud_access(&variable)
+    pitr_buckets::logins::cloud_access(&variable)
 }
 
 /// Opens the timeline of an archive, with the cache of this machine for its proofs.

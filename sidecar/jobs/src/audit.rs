@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
+use pitr_checks::audit::{self, Outcome};
 use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
 use pitr_format::catalog::upkeep::Reading;
 use pitr_format::finding::FindingKind;
-use pitr_foundation::time;
-use pitr_operations::verification::audit::{self, Outcome};
+use pitr_notation::time;
+use pitr_recovery_window::last_runs::{self, Kind, LastRun};
 use pitr_storage::SharedStorage;
-use pitr_timeline::last_runs::{self, Kind, LastRun};
 
 use crate::confirmation::Confirmation;
 use crate::host::{on_timeline, read_catalog};

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use pitr_failure::Failure;
+use pitr_reader::br::{self, Update};
 use pitr_storage::SharedStorage;
-use pitr_timeline::br::{self, Update};
 
 use crate::{CHECK_INTERVAL, Host, Job, Load};
 

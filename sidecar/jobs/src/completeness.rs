@@ -3,10 +3,12 @@
 
 use std::time::Duration;
 
+use pitr_catalog::{Timeline, When};
 use pitr_failure::{Code, Exit, Failure};
 use pitr_format::Ts;
-use pitr_foundation::time;
-use pitr_timeline::{LogSource, Timeline, When, assessment};
+use pitr_notation::time;
+use pitr_reader::LogSource;
+use pitr_recovery_window::assessment;
 
 use crate::{CHECK_INTERVAL, Host, Job, Load};
 

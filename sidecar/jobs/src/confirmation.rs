@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
+use pitr_catalog::{Timeline, doubts};
+use pitr_checks::audit::newest_pending;
 use pitr_failure::{Code, Failure, advice, command};
 use pitr_format::Ts;
 use pitr_format::catalog::Catalog;
-use pitr_foundation::time;
-use pitr_operations::verification::audit::newest_pending;
-use pitr_timeline::check_ages;
-use pitr_timeline::last_runs::{Kind, LastRun};
-use pitr_timeline::{Timeline, doubts};
+use pitr_notation::time;
+use pitr_recovery_window::check_ages;
+use pitr_recovery_window::last_runs::{Kind, LastRun};
 
 /// Longer than the longest default `snapshot-interval`.
 const MAX_AGE: Duration = Duration::from_secs(8 * 24 * 3600);

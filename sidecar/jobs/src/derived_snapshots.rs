@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pitr_failure::Failure;
-use pitr_operations::snapshot::derived_snapshot;
-use pitr_operations::snapshot::derived_snapshot::growth::Growth;
-use pitr_timeline::LogSource;
+use pitr_reader::LogSource;
+use pitr_snapshots::derived_snapshot;
+use pitr_snapshots::derived_snapshot::growth::Growth;
 
 use crate::{CHECK_INTERVAL, Host, Job, Load};
 

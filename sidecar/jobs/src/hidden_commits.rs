@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use pitr_checks::hidden_commits::{self, BYTES_PER_STEP, Search};
 use pitr_failure::Failure;
-use pitr_operations::verification::hidden_commits::{self, BYTES_PER_STEP, Search};
 
 use crate::host::on_timeline;
 use crate::{Host, Job, Load};

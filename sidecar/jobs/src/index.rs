@@ -4,11 +4,11 @@
 use std::time::{Duration, Instant};
 
 use pitr_archive::{Env, meta_index};
+use pitr_catalog::catalog;
 use pitr_failure::Failure;
 use pitr_format::object_name::CHECKPOINT_DIR;
+use pitr_recovery_window::archive_cost::measure_daily;
 use pitr_storage::SharedStorage;
-use pitr_timeline::archive_cost::measure_daily;
-use pitr_timeline::catalog;
 
 use crate::{CHECK_INTERVAL, Host, Job, Load};
 

@@ -1,12 +1,12 @@
 //! The step of the snapshot job that records which ingests are [index builds](index_builds), and so need no snapshot.
 
+use pitr_catalog::holds::STANDBY_PIN_PREFIX;
 use pitr_failure::{Exit, Failure};
 use pitr_format::Ts;
 use pitr_format::catalog::Catalog;
-use pitr_foundation::time;
-use pitr_operations::snapshot::request::{REPEATED_SNAPSHOT_INTERVAL, SnapshotDue};
-use pitr_timeline::holds::STANDBY_PIN_PREFIX;
-use pitr_timeline::tidb::index_builds::{self, MAX_DELAY};
+use pitr_notation::time;
+use pitr_reader::tidb::index_builds::{self, MAX_DELAY};
+use pitr_snapshots::request::{REPEATED_SNAPSHOT_INTERVAL, SnapshotDue};
 
 use crate::host::{change_catalog, on_timeline};
 use crate::{Host, Load};

@@ -3,14 +3,15 @@
 use std::time::Duration;
 
 use pitr_archive::verdict::Grade;
+use pitr_catalog::When;
+use pitr_checks::key_check::CheckedKeys;
 use pitr_failure::Failure;
 use pitr_format::Ts;
-use pitr_operations::snapshot::key_parts::{self, KeyPart};
-use pitr_operations::verification::key_check::CheckedKeys;
-use pitr_timeline::last_runs::{self, Kind, LastRun};
-use pitr_timeline::restore_time::ReadAmounts;
-use pitr_timeline::tidb::index_builds;
-use pitr_timeline::{LogSource, Purpose, When};
+use pitr_reader::tidb::index_builds;
+use pitr_reader::{LogSource, Purpose};
+use pitr_recovery_window::last_runs::{self, Kind, LastRun};
+use pitr_recovery_window::restore_time::ReadAmounts;
+use pitr_snapshots::key_parts::{self, KeyPart};
 
 use crate::host::on_timeline;
 use crate::parts::{self, Part};

@@ -5,7 +5,7 @@ use std::time::Duration;
 use pitr_encryption::{rotation, sharing};
 use pitr_failure::Failure;
 use pitr_format::Ts;
-use pitr_foundation::Source;
+use pitr_tikv::Source;
 
 use crate::{CHECK_INTERVAL, Host, Job, Load};
 

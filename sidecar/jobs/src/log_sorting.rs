@@ -9,13 +9,13 @@ use std::time::Duration;
 use pitr_archive::sorted::pace::Limits;
 use pitr_archive::sorted::{SortRequest, SortedReport, StoreMetas, remove_useless};
 use pitr_archive::{Archive, Damage};
+use pitr_catalog::Timeline;
+use pitr_catalog::meanwhile::Watch;
 use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
-use pitr_foundation::Source;
-use pitr_operations::log::compact::{self, Backlog};
 use pitr_storage::SharedStorage;
-use pitr_timeline::Timeline;
-use pitr_timeline::meanwhile::Watch;
+use pitr_tasks::log::compact::{self, Backlog};
+use pitr_tikv::Source;
 use tokio::time::Instant;
 
 use crate::{Host, Job, Load, Workspace};
@@ -451,7 +451,7 @@ mod tests {
         assert!(reason.contains("could not be recorded"), "{reason}");
 
         sort(storage.clone()).await.unwrap();
-        let archive = pitr_timeline::catalog::open(&storage).await.unwrap();
+        let archive = pitr_catalog::catalog::open(&storage).await.unwrap();
         assert!(archive.catalog().is_damaged("v1/1.log"));
     }
 }

@@ -1,13 +1,13 @@
 //! The units of work that a job hands to its [`Host`], which may pass them to other processes.
 
+use pitr_catalog::ListingCache;
+use pitr_checks::audit::AuditPart;
+use pitr_checks::key_check;
+use pitr_checks::read_back::{LogPart, SnapshotPart};
 use pitr_failure::Failure;
 use pitr_format::Ts;
-use pitr_operations::snapshot::key_parts::KeyPart;
-use pitr_operations::snapshot::summarizer;
-use pitr_operations::verification::audit::AuditPart;
-use pitr_operations::verification::key_check;
-use pitr_operations::verification::read_back::{LogPart, SnapshotPart};
-use pitr_timeline::ListingCache;
+use pitr_snapshots::key_parts::KeyPart;
+use pitr_snapshots::summarizer;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, to_value};

@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
+use pitr_catalog::Timeline;
+use pitr_checks::audit;
+use pitr_checks::read_back::{Found, LogPart, SnapshotPart};
 use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
 use pitr_format::catalog::Catalog;
-use pitr_foundation::time;
-use pitr_operations::verification::audit;
-use pitr_operations::verification::read_back::{Found, LogPart, SnapshotPart};
-use pitr_timeline::Timeline;
-use pitr_timeline::check_ages::{self, REREAD_AGE};
+use pitr_notation::time;
+use pitr_recovery_window::check_ages::{self, REREAD_AGE};
 
 use crate::host::{change_catalog, on_timeline, read_catalog};
 use crate::parts::{self, Part};

@@ -3,18 +3,18 @@
 use std::time::Duration;
 
 use pitr_authority::{AuthorityError, archive_identity};
+use pitr_catalog::running::require_deletions;
+use pitr_catalog::states::PolicyChange;
 use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
 use pitr_format::catalog::Catalog;
-use pitr_foundation::time;
-use pitr_operations::retention::long_term::store_policy;
-use pitr_operations::retention::period::{Expired, Expiry};
-use pitr_operations::retention::{Safeguards, require_intact};
-use pitr_operations::status::health::LOG_OF_BR;
+use pitr_notation::time;
+use pitr_reader::br;
+use pitr_retention::long_term::store_policy;
+use pitr_retention::period::{Expired, Expiry};
+use pitr_retention::{Safeguards, require_intact};
 use pitr_storage::SharedStorage;
-use pitr_timeline::br;
-use pitr_timeline::running::require_deletions;
-use pitr_timeline::states::PolicyChange;
+use pitr_tasks::status::health::LOG_OF_BR;
 
 use crate::host::{on_timeline, read_catalog};
 use crate::read_back::read_snapshot;
@@ -168,7 +168,7 @@ impl<H: Host> Job<H> for RetentionJob {
 
 /// Only our own start probes the ranges of a log.
 async fn refuse_log_of_br(storage: &SharedStorage) -> Result<(), Failure> {
-    let archive = pitr_timeline::catalog::open(storage).await?;
+    let archive = pitr_catalog::catalog::open(storage).await?;
     if archive.info.start_probe.is_some() {
         return Ok(());
     }

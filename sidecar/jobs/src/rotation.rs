@@ -8,11 +8,11 @@ use pitr_failure::Failure;
 use pitr_format::Ts;
 use pitr_format::catalog::Catalog;
 use pitr_format::catalog::upkeep::{KeyCheck, Round};
-use pitr_foundation::time;
-use pitr_operations::snapshot::key_parts::KeyPart;
-use pitr_timeline::check_ages::{self, ROTATION_DAYS};
-use pitr_timeline::last_runs::{Kind, LastRun};
-use pitr_timeline::restore_time::ReadAmounts;
+use pitr_notation::time;
+use pitr_recovery_window::check_ages::{self, ROTATION_DAYS};
+use pitr_recovery_window::last_runs::{Kind, LastRun};
+use pitr_recovery_window::restore_time::ReadAmounts;
+use pitr_snapshots::key_parts::KeyPart;
 
 use crate::host::{change_catalog, read_catalog};
 use crate::key_checks::{self, Division};
@@ -44,7 +44,7 @@ impl<H: Host> Job<H> for Rotation {
             return Ok(());
         }
         let catalog = read_catalog(host).await?;
-        let Some(end) = pitr_timeline::archive::info(host.open_archive()?.as_ref())
+        let Some(end) = pitr_catalog::archive::info(host.open_archive()?.as_ref())
             .await?
             .log_max
             .min(host.checkpoint().await?)

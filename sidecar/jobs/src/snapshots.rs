@@ -6,15 +6,14 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use pitr_archive::inventory::LastCheck;
+use pitr_catalog::Timeline;
 use pitr_failure::Failure;
 use pitr_format::Ts;
 use pitr_format::catalog::upkeep::Cadence;
 use pitr_format::catalog::{Catalog, DamagedObject};
 use pitr_format::finding::Finding;
-use pitr_foundation::time;
-use pitr_foundation::time::Schedule;
-use pitr_operations::snapshot::{due, request};
-use pitr_timeline::Timeline;
+use pitr_notation::time::{self, Schedule};
+use pitr_snapshots::{due, request};
 
 use crate::host::{change_catalog, read_catalog};
 use crate::index_builds::{self, Review};

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
+use pitr_catalog::catalog;
+use pitr_catalog::states::{losses, store};
 use pitr_failure::Failure;
-use pitr_foundation::time;
-use pitr_operations::states;
-use pitr_timeline::catalog;
-use pitr_timeline::states::{losses, store};
+use pitr_notation::time;
+use pitr_retention::states;
 
 use crate::{CHECK_INTERVAL, Host, Job, Load};
 

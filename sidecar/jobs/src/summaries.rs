@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use pitr_failure::Failure;
-use pitr_operations::snapshot::summarizer::{self, Summarizer};
+use pitr_snapshots::summarizer::{self, Summarizer};
 
 use crate::host::{on_timeline, read_catalog};
 use crate::parts::{self, Part};

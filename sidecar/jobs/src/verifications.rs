@@ -4,13 +4,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use pitr_catalog::{Timeline, When};
+use pitr_checks::lost_meta;
 use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
-use pitr_foundation::time;
-use pitr_operations::verification::{self, lost_meta};
+use pitr_notation::time;
+use pitr_reader::LogSource;
+use pitr_recovery_window::last_runs::{self, Kind, LastRun};
 use pitr_storage::SharedStorage;
-use pitr_timeline::last_runs::{self, Kind, LastRun};
-use pitr_timeline::{LogSource, Timeline, When};
 
 use crate::{CHECK_INTERVAL, Host, Job, Load, Routine, Workspace};
 
@@ -95,10 +96,10 @@ async fn verify(storage: SharedStorage, workspace: Workspace) -> Result<(), Fail
     let mut timeline = workspace.timeline(storage).await?;
     // BR and restores to other times need the log files.
     timeline.ignore_sorted_parts();
-    let drawn = verification::random_moment(&timeline).await?;
+    let drawn = pitr_checks::random_moment(&timeline).await?;
     let at = Box::pin(lost_meta::time_to_verify(&timeline, drawn)).await?;
     let source = LogSource::at(timeline, When::at(at));
-    verification::run(source, workspace.temp_dir, None, Arc::default()).await?;
+    pitr_checks::run(source, workspace.temp_dir, None, Arc::default()).await?;
     Ok(())
 }
 

@@ -12,10 +12,10 @@ use pitr_failure::Failure;
 use pitr_format::Ts;
 use pitr_format::key::decode_prefix;
 use pitr_format::object_name::MetaName;
-use pitr_foundation::juicefs::volume_of;
-use pitr_foundation::time;
-use pitr_operations::log::compact::PART_BYTES;
+use pitr_notation::time;
 use pitr_storage::SharedStorage;
+use pitr_tasks::log::compact::PART_BYTES;
+use pitr_tikv::juicefs::volume_of;
 
 use crate::{Flushes, Host, Job, Load, LogSorting};
 

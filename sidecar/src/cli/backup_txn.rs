@@ -1,17 +1,18 @@
 //! `backup txn`: a snapshot of a living cluster, written by its stores.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 
 use indicatif::ProgressBar;
+use pitr_catalog::snapshot_head::wanted;
 use pitr_failure::{Code, Exit, Failure};
 use pitr_format::Ts;
-use pitr_foundation::cluster::Cluster;
-use pitr_foundation::time::{self, Point};
-use pitr_operations::log::plaintext::encryption_at_rest::{self, SNAPSHOT_CHOICES};
-use pitr_operations::snapshot::backup::estimate::Estimate;
-use pitr_operations::snapshot::backup::{self, Progress, Request, SnapshotReport, folders};
-use pitr_timeline::snapshot_head::wanted;
+use pitr_notation::time::{self, Point};
+use pitr_snapshots::backup::estimate::Estimate;
+use pitr_snapshots::backup::{self, Progress, Request, SnapshotReport, folders};
+use pitr_tasks::log::plaintext::encryption_at_rest::{self, SNAPSHOT_CHOICES};
+use pitr_tikv::cluster::Cluster;
 
 use super::args::{OutputArgs, PdArgs, RangeArgs, StorageArgs, point_in_cluster};
 use super::key_args::SnapshotKeyArgs;

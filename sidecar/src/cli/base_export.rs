@@ -4,14 +4,13 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use indicatif::ProgressBar;
 use pitr_archive::Archive;
+use pitr_buckets::StorageUrl;
+use pitr_catalog::rounded;
+use pitr_catalog::states::with_tso;
 use pitr_failure::Exit;
-use pitr_foundation::{StorageUrl, time};
-use pitr_operations::snapshot::snapshot_export::{
-    Copied, Export, ExportEncryption, ExportedSnapshot,
-};
-use pitr_timeline::checkpoint_or;
-use pitr_timeline::rounded;
-use pitr_timeline::states::with_tso;
+use pitr_notation::time;
+use pitr_reader::checkpoint_or;
+use pitr_snapshots::snapshot_export::{Copied, Export, ExportEncryption, ExportedSnapshot};
 
 use super::args::{OutputArgs, StorageArgs, point_in};
 use super::key_args::{KeyArgs, SnapshotKeyArgs};

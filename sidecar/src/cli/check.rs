@@ -2,13 +2,14 @@
 
 use std::path::PathBuf;
 
+use pitr_buckets::StorageUrl;
+use pitr_buckets::storage_url::environment_with;
 use pitr_daemon::config::{Config, Span, findings};
 use pitr_daemon::storage::environment_of;
 use pitr_failure::{Exit, Failure};
-use pitr_foundation::storage_url::environment_with;
-use pitr_foundation::{Source, StorageUrl};
-use pitr_operations::preflight::report::{Report, Verdict};
-use pitr_operations::status::check::{self, ConfiguredKey, Request};
+use pitr_tasks::preflight::report::{Report, Verdict};
+use pitr_tasks::status::check::{self, ConfiguredKey, Request};
+use pitr_tikv::Source;
 
 use super::args::{OutputArgs, PdArgs};
 use super::variables::Variables;

@@ -2,12 +2,13 @@
 
 use pitr_archive::coverage::Completeness;
 use pitr_archive::verdict::Grade;
-use pitr_foundation::{ranges, time};
-use pitr_timeline::assessment::Assessment;
-use pitr_timeline::completeness::{Interval, LogProof, describe_damage};
-use pitr_timeline::derivation::Derivation;
-use pitr_timeline::recovery_window::Stretch as Restorable;
-use pitr_timeline::{DamagedSnapshot, doubts};
+use pitr_catalog::derivation::Derivation;
+use pitr_catalog::doubts;
+use pitr_notation::{ranges, time};
+use pitr_reader::DamagedSnapshot;
+use pitr_reader::completeness::{Interval, LogProof, describe_damage};
+use pitr_recovery_window::Stretch as Restorable;
+use pitr_recovery_window::assessment::Assessment;
 use schemars::JsonSchema;
 use serde::Serialize;
 

@@ -3,11 +3,11 @@
 
 use std::path::{Path, PathBuf};
 
+use pitr_buckets::storage_url::environment;
 use pitr_cluster::tls::Security;
 use pitr_daemon::config::effective::{self, Setting, Source};
 use pitr_daemon::config::{self, Config, ConfigError, findings};
 use pitr_failure::{Code, Exit, Failure};
-use pitr_foundation::storage_url::environment;
 use schemars::JsonSchema;
 use serde::Serialize;
 

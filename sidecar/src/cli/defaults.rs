@@ -8,10 +8,10 @@ use std::ffi::OsString;
 use std::path::Path;
 
 use clap::{Arg, Command};
+use pitr_buckets::{StorageUrl, storage_url};
 use pitr_daemon::advice::has_target;
 use pitr_daemon::config::{Config, EncryptionConfig};
 use pitr_failure::{Code, Failure};
-use pitr_foundation::{StorageUrl, storage_url};
 use pitr_storage::Location;
 
 use super::command_line::{CommandLine, move_config_to_command};

@@ -2,12 +2,12 @@
 
 use std::path::PathBuf;
 
+use pitr_buckets::storage_url::environment;
 use pitr_daemon::json;
 use pitr_failure::{Code, Exit, Failure};
-use pitr_foundation::storage_url::environment;
-use pitr_foundation::time;
-use pitr_operations::status::check::Request;
-use pitr_operations::status::diagnose::collect;
+use pitr_notation::time;
+use pitr_tasks::status::check::Request;
+use pitr_tasks::status::diagnose::collect;
 use schemars::JsonSchema;
 use serde::Serialize;
 

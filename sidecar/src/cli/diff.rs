@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+use pitr_buckets::storage::quoted;
 use pitr_failure::{Code, Exit, Failure, advice, command};
 use pitr_format::Ts;
-use pitr_foundation::storage::quoted;
-use pitr_foundation::time;
 use pitr_juicefs::bursts::{self, Burst, Deletions, Removal, Start};
 use pitr_juicefs::diff::{Change, Detail, Difference, Differences};
 use pitr_juicefs::search::Archived;
-use pitr_timeline::KeySelection;
+use pitr_notation::time;
+use pitr_reader::KeySelection;
 use pitr_volume::keys::{Attributes, Kind, Part};
 use pitr_volume::path::VolumePath;
 use schemars::JsonSchema;
@@ -18,12 +18,12 @@ use serde::Serialize;
 
 use super::args::{OutputArgs, RangeArgs};
 use super::diff_paths::VolumePaths;
-use super::output::Lines;
+use super::output::{self, Lines};
 use super::past_args::PastArgs;
 use super::path_args::volume_path;
 use super::present_args::PresentArgs;
 use super::volume_args::say_notes;
-use super::{Outcome, archive, output};
+use super::{Outcome, archive};
 
 const EXAMPLES: &str = "\
 Examples:

@@ -5,34 +5,31 @@
 //! To add a verb with `--json`: derive `JsonSchema` for its report, add a line to [`schemas`], and run
 //! `PITR_UPDATE_DOCS=1 cargo test -p pitr-sidecar documents`.
 
+use pitr_checks::Verified;
 use pitr_daemon::json::schema::AddStrings;
 use pitr_failure::FailureDocument;
-use pitr_operations::log::compact::CompactReport;
-use pitr_operations::preflight::report::Report as CheckReport;
-use pitr_operations::retention::RetentionReport;
-use pitr_operations::snapshot::backup::SnapshotReport;
-use pitr_operations::status::diagnose::Bundle;
-use pitr_operations::verification::Verified;
+use pitr_recovery_window::archive_cost::ArchiveCost;
 use pitr_restore::ledger::progress::RestoreProgress;
 use pitr_restore::report::SnapshotRestored;
-use pitr_timeline::archive_cost::ArchiveCost;
+use pitr_retention::RetentionReport;
+use pitr_snapshots::backup::SnapshotReport;
+use pitr_snapshots::derived_snapshot::MadeSnapshot;
+use pitr_snapshots::snapshot_export::ExportedSnapshot;
+use pitr_tasks::log::compact::CompactReport;
+use pitr_tasks::preflight::report::Report as CheckReport;
+use pitr_tasks::status::diagnose::Bundle;
+use pitr_tasks::status::sidecar_status::SidecarStatus;
 use schemars::generate::SchemaSettings;
 use schemars::{JsonSchema, Schema};
 use serde_json::{Map, Value};
 
 use super::{
     archive, completions, config, diagnose, diff, explain, get, history, keep, log_list,
-    log_metadata, log_pause, log_resume, scan,
+    log_metadata, log_pause, log_resume, log_start, log_status, log_stop, logs, man, ratelimit,
+    restore_point, restore_status, scan, speed_test, status, verify_data, verify_scan, version,
+    view, volumes, volumes_bursts, volumes_check, volumes_find, volumes_hide, volumes_history,
+    volumes_ls, volumes_own, volumes_recover, volumes_undelete, volumes_undo,
 };
-use super::{log_start, log_status, log_stop, logs, man, restore_point, speed_test, status};
-use super::{ratelimit, restore_status, verify_data, verify_scan, version, view, volumes};
-use super::{
-    volumes_bursts, volumes_check, volumes_find, volumes_hide, volumes_history, volumes_ls,
-    volumes_own, volumes_recover, volumes_undelete, volumes_undo,
-};
-use pitr_operations::snapshot::derived_snapshot::MadeSnapshot;
-use pitr_operations::snapshot::snapshot_export::ExportedSnapshot;
-use pitr_operations::status::sidecar_status::SidecarStatus;
 
 /// A new snapshot: of the cluster, or with `--from-archive` from the archive.
 #[derive(JsonSchema)]
@@ -170,9 +167,9 @@ mod tests {
     use std::path::PathBuf;
 
     use clap::CommandFactory;
+    use pitr_failure::codes;
 
     use super::*;
-    use pitr_failure::codes;
 
     fn docs() -> PathBuf {
         PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../docs")

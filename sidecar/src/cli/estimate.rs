@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use indicatif::HumanCount;
+use pitr_buckets::object_versions::{self, Versions};
+use pitr_buckets::storage::quoted;
+use pitr_buckets::storage_url::environment;
 use pitr_failure::Exit;
-use pitr_foundation::object_versions::{self, Versions};
-use pitr_foundation::plural::counted;
-use pitr_foundation::storage::quoted;
-use pitr_foundation::storage_url::environment;
-use pitr_timeline::archive_cost::{ArchiveCost, Confidence, LongTermCost, Price, Rates};
-use pitr_timeline::daily_work::DailyWork;
+use pitr_notation::plural::counted;
+use pitr_recovery_window::archive_cost::{ArchiveCost, Confidence, LongTermCost, Price, Rates};
+use pitr_recovery_window::daily_work::DailyWork;
 
 use super::args::{OutputArgs, StorageArgs};
 use super::keep_args::KeepArgs;
@@ -240,8 +240,8 @@ fn text(cost: &ArchiveCost) -> String {
 
 #[cfg(test)]
 mod tests {
-    use pitr_timeline::last_cost::{Monthly, StoredBytes};
-    use pitr_timeline::states::KeepPolicy;
+    use pitr_catalog::states::KeepPolicy;
+    use pitr_recovery_window::last_cost::{Monthly, StoredBytes};
 
     use super::*;
 

@@ -2,9 +2,11 @@
 
 use pitr_archive::Env;
 use pitr_archive::verdict::Grade;
+use pitr_catalog::When;
 use pitr_daemon::storage;
 use pitr_failure::{Code, Exit, Failure, NextCommand};
-use pitr_timeline::{Consent, When, assessment};
+use pitr_reader::Consent;
+use pitr_recovery_window::assessment;
 
 use super::args::{OutputArgs, StorageArgs, point_at};
 use super::completeness_report::{self, CompletenessReport};

@@ -3,10 +3,10 @@
 use std::io::{self, Write};
 
 use pitr_failure::{Code, Exit, Failure};
-use pitr_foundation::time;
-use pitr_operations::past::Access;
-use pitr_operations::past::key_reader::KeyReader;
-use pitr_timeline::{KeySelection, Purpose};
+use pitr_notation::time;
+use pitr_queries::Access;
+use pitr_queries::key_reader::KeyReader;
+use pitr_reader::{KeySelection, Purpose};
 use schemars::JsonSchema;
 use serde::Serialize;
 

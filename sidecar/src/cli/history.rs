@@ -3,15 +3,14 @@
 use std::fmt;
 
 use pitr_failure::{Code, Exit, Failure, advice, command};
-use pitr_operations::past;
 use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::args::OutputArgs;
-use super::output::Lines;
+use super::output::{self, Lines};
 use super::past_args::PastArgs;
 use super::versions::{self, parse_key};
-use super::{Outcome, archive, output};
+use super::{Outcome, archive};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -69,7 +68,8 @@ pub async fn run(args: Args) -> Outcome {
         .source(args.past.point(args.at.as_deref()).await?)
         .await?;
     let uri = source.timeline.info().uri.clone();
-    let mut history = past::history::History::open(source, &key, args.past.options()).await?;
+    let mut history =
+        pitr_queries::history::History::open(source, &key, args.past.options()).await?;
     output::warn_of(&history.warnings());
     if history.is_long_term() {
         output::say(

@@ -3,18 +3,20 @@
 use std::sync::Arc;
 
 use pitr_archive::{Archive, Env};
+use pitr_catalog::holds::{self, Hold};
+use pitr_catalog::states::report::CONTENTS_NOTICE;
+use pitr_catalog::states::{Name, StateReport, StatesReport, names, store, with_tso};
+use pitr_catalog::{Timeline, When, rounded};
 use pitr_daemon::storage;
 use pitr_failure::{Code, Exit, Failure, advice, command};
 use pitr_format::Ts;
-use pitr_foundation::time;
-use pitr_operations::states::{self, NewState};
+use pitr_notation::time;
+use pitr_reader::resolve;
+use pitr_recovery_window::pinning;
+use pitr_recovery_window::present::Present;
 use pitr_restore_worker::Progress;
+use pitr_retention::states::{self, NewState};
 use pitr_storage::SharedStorage;
-use pitr_timeline::holds::{self, Hold};
-use pitr_timeline::present::Present;
-use pitr_timeline::states::report::CONTENTS_NOTICE;
-use pitr_timeline::states::{Name, StateReport, StatesReport, names, store, with_tso};
-use pitr_timeline::{Timeline, When, pinning, resolve, rounded};
 use schemars::JsonSchema;
 use serde::Serialize;
 

@@ -1,7 +1,7 @@
 //! The flags of the policy for long-term states.
 
-use pitr_timeline::states::PolicyChange;
-use pitr_timeline::states::policy::{MAX_COUNT, parse_zone};
+use pitr_catalog::states::PolicyChange;
+use pitr_catalog::states::policy::{MAX_COUNT, parse_zone};
 
 /// How many long-term states an archive retains.
 #[derive(Clone, Debug, Default, clap::Args)]

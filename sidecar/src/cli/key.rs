@@ -2,15 +2,15 @@
 
 use pitr_archive::encryption::key_rings;
 use pitr_authority::{AuthorityError, archive_identity};
+use pitr_buckets::storage::{keys_of_task, quoted, uri_of_task};
+use pitr_catalog::archive;
 use pitr_daemon::storage;
 use pitr_encryption::{KeyError, Keys, MasterKey, rotation};
 use pitr_env::SystemClock;
 use pitr_failure::{Code, Exit, Failure, NextCommand, advice, command};
 use pitr_format::key_ring::KeyRing;
-use pitr_foundation::storage::{keys_of_task, quoted, uri_of_task};
 use pitr_proto::backup::StreamBackupTaskInfo;
 use pitr_storage::SharedStorage;
-use pitr_timeline::archive;
 use schemars::JsonSchema;
 use serde::Serialize;
 

@@ -3,12 +3,12 @@
 use std::path::PathBuf;
 
 use clap::Args;
+use pitr_buckets::StorageUrl;
+use pitr_buckets::storage_url::environment;
 use pitr_daemon::config::EncryptionConfig;
 use pitr_encryption::{Keys, read_data_key};
 use pitr_failure::{Code, Failure};
 use pitr_format::cipher::DataKey;
-use pitr_foundation::StorageUrl;
-use pitr_foundation::storage_url::environment;
 
 /// Replaces `--master-key` if no key is specified.
 pub(super) const MASTER_KEY_VARIABLE: &str = "TIKV_PITR_MASTER_KEY";

@@ -4,7 +4,7 @@ use pitr_archive::Archive;
 use pitr_archive::sorted::pace::Limits;
 use pitr_daemon::config::Percent;
 use pitr_failure::Exit;
-use pitr_operations::log::compact::{self, CompactReport};
+use pitr_tasks::log::compact::{self, CompactReport};
 
 use super::args::{OutputArgs, StorageArgs};
 use super::key_args::KeyArgs;

@@ -1,13 +1,14 @@
 //! `log flush`: returns when the archive has everything that was committed before the call.
 
+use pitr_buckets::StorageUrl;
+use pitr_buckets::storage::open_archive_of;
+use pitr_buckets::storage_url::environment;
 use pitr_failure::{Code, Exit, Failure};
 use pitr_format::Ts;
-use pitr_foundation::cluster::Cluster;
-use pitr_foundation::storage::open_archive_of;
-use pitr_foundation::storage_url::environment;
-use pitr_foundation::{StorageUrl, time};
-use pitr_operations::log::{find_task, flush};
+use pitr_notation::time;
 use pitr_storage::SharedStorage;
+use pitr_tasks::log::{find_task, flush};
+use pitr_tikv::cluster::Cluster;
 use schemars::JsonSchema;
 use serde::Serialize;
 

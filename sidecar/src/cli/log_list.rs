@@ -1,10 +1,10 @@
 //! `log list`: the registered tasks, one line each.
 
+use pitr_buckets::storage_url::environment;
 use pitr_failure::Exit;
 use pitr_format::Ts;
-use pitr_foundation::storage_url::environment;
-use pitr_foundation::time;
-use pitr_operations::log::status::{self, TaskReport};
+use pitr_notation::time;
+use pitr_tasks::log::status::{self, TaskReport};
 use schemars::JsonSchema;
 use serde::Serialize;
 

@@ -1,11 +1,11 @@
 //! `log metadata`: the window that an archive covers. Needs the storage alone.
 
+use pitr_buckets::storage::quoted;
+use pitr_catalog::Timeline;
 use pitr_failure::{Code, Exit, Failure};
 use pitr_format::Ts;
-use pitr_foundation::storage::quoted;
-use pitr_foundation::time;
-use pitr_timeline::Timeline;
-use pitr_timeline::recovery_window::{ArchiveFacts, Stretch};
+use pitr_notation::time;
+use pitr_recovery_window::{ArchiveFacts, Stretch};
 use schemars::JsonSchema;
 use serde::Serialize;
 

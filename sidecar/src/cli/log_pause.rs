@@ -4,9 +4,9 @@
 use std::time::Duration;
 
 use pitr_failure::Exit;
-use pitr_foundation::cluster::pause_key::Pause;
-use pitr_foundation::time;
-use pitr_operations::log;
+use pitr_notation::time;
+use pitr_tasks::log;
+use pitr_tikv::cluster::pause_key::Pause;
 use schemars::JsonSchema;
 use serde::Serialize;
 

@@ -1,11 +1,11 @@
 //! `log resume`: the sidecars read on from the checkpoint, as `br log resume` does. Refused when
 //! GC has removed what they would have to read.
 
+use pitr_buckets::storage_url::environment;
 use pitr_failure::Exit;
-use pitr_foundation::cluster::pause_key::Pause;
-use pitr_foundation::storage_url::environment;
-use pitr_foundation::time;
-use pitr_operations::log;
+use pitr_notation::time;
+use pitr_tasks::log;
+use pitr_tikv::cluster::pause_key::Pause;
 use schemars::JsonSchema;
 use serde::Serialize;
 

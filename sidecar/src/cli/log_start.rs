@@ -3,18 +3,19 @@
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
+use pitr_buckets::storage::keys_of_task;
 use pitr_failure::{Code, Exit, Failure};
-use pitr_foundation::cluster::Cluster;
-use pitr_foundation::cluster::raw_keys::RawKeys;
-use pitr_foundation::storage::keys_of_task;
-use pitr_foundation::{Source, ranges, time};
-use pitr_operations::log::notes::Note;
-use pitr_operations::log::start::{self, Request, Started};
-use pitr_operations::log::{self, already_running};
-use pitr_operations::preflight::{Exception, own_log_backup, prefix_overlap};
-use pitr_operations::snapshot::backup::{self, Progress, SnapshotReport};
-use pitr_operations::snapshot::due;
-use pitr_operations::status::check;
+use pitr_notation::{ranges, time};
+use pitr_snapshots::backup::{self, Progress, SnapshotReport};
+use pitr_snapshots::due;
+use pitr_tasks::log::notes::Note;
+use pitr_tasks::log::start::{self, Request, Started};
+use pitr_tasks::log::{self, already_running};
+use pitr_tasks::preflight::{Exception, own_log_backup, prefix_overlap};
+use pitr_tasks::status::check;
+use pitr_tikv::Source;
+use pitr_tikv::cluster::Cluster;
+use pitr_tikv::cluster::raw_keys::RawKeys;
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -158,7 +159,7 @@ pub async fn run(args: Args) -> Outcome {
     let request = Request {
         task: args.task_name.clone(),
         storage_url,
-        clouds: pitr_foundation::storage_url::environment(),
+        clouds: pitr_buckets::storage_url::environment(),
         start,
         end,
         ranges: wanted,

@@ -2,18 +2,18 @@
 
 use std::time::Duration;
 
+use pitr_buckets::storage_url::environment;
 use pitr_failure::Exit;
 use pitr_format::Ts;
-use pitr_foundation::cluster::raw_keys::RawKeys;
-use pitr_foundation::cluster::task_state::{self, StateOnStore, TaskState};
-use pitr_foundation::cluster::{advancer, gc_holds, members};
-use pitr_foundation::storage_url::environment;
-use pitr_foundation::time;
-use pitr_operations::log::lost_history;
-use pitr_operations::log::reason::Reason;
-use pitr_operations::log::status::{self, TaskReport};
-use pitr_operations::status::protection::Protection;
+use pitr_notation::time;
 use pitr_restore::last;
+use pitr_tasks::log::lost_history;
+use pitr_tasks::log::reason::Reason;
+use pitr_tasks::log::status::{self, TaskReport};
+use pitr_tasks::status::protection::Protection;
+use pitr_tikv::cluster::raw_keys::RawKeys;
+use pitr_tikv::cluster::task_state::{self, StateOnStore, TaskState};
+use pitr_tikv::cluster::{advancer, gc_holds, members};
 use schemars::JsonSchema;
 use serde::Serialize;
 

@@ -1,16 +1,16 @@
 //! `log stop`: logs the last commits, and then removes a task and the safepoints that held GC for it.
 
 use pitr_authority::history::ARCHIVES;
+use pitr_buckets::storage::{quoted, uri_of_task};
+use pitr_buckets::storage_url::environment;
 use pitr_cluster::tasks::Task;
 use pitr_failure::{Exit, Failure, NextCommand, advice};
-use pitr_foundation::cluster::Cluster;
-use pitr_foundation::storage::{quoted, uri_of_task};
-use pitr_foundation::storage_url::environment;
-use pitr_foundation::time;
-use pitr_operations::log::job_reports::JobRecord;
-use pitr_operations::log::{self, last_flush};
-use pitr_operations::snapshot::backup::BEGUN;
-use pitr_operations::status::copies::COPIES;
+use pitr_notation::time;
+use pitr_snapshots::backup::BEGUN;
+use pitr_tasks::log::job_reports::JobRecord;
+use pitr_tasks::log::{self, last_flush};
+use pitr_tasks::status::copies::COPIES;
+use pitr_tikv::cluster::Cluster;
 use schemars::JsonSchema;
 use serde::Serialize;
 

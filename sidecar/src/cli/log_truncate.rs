@@ -1,16 +1,17 @@
 //! `log truncate`: removes what of an archive no kept moment needs. Needs the storage alone.
 
+use std::path::PathBuf;
+
 use pitr_archive::Archive;
+use pitr_catalog::states::{PolicyChange, store};
+use pitr_catalog::{Timeline, catalog};
 use pitr_daemon::config::Config;
 use pitr_daemon::storage;
 use pitr_failure::{Exit, Failure};
-use pitr_foundation::time;
-use pitr_foundation::time::local_now;
-use pitr_operations::retention::long_term::{LongTermPlan, StateAction};
-use pitr_operations::retention::{Keep, Retention, RetentionReport};
-use pitr_timeline::states::{PolicyChange, store};
-use pitr_timeline::{Timeline, catalog, checkpoint_or};
-use std::path::PathBuf;
+use pitr_notation::time::{self, local_now};
+use pitr_reader::checkpoint_or;
+use pitr_retention::long_term::{LongTermPlan, StateAction};
+use pitr_retention::{Keep, Retention, RetentionReport};
 
 use super::args::{OutputArgs, StorageArgs, or_name_at, retention_point};
 use super::config::bad;

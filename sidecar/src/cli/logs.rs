@@ -3,14 +3,13 @@
 //! ([`pitr_daemon::stderr`]), and panics are events too.
 
 use std::backtrace::{Backtrace, BacktraceStatus};
-use std::fmt;
-use std::panic;
+use std::{fmt, panic};
 
 use pitr_daemon::admin::log_level;
 use pitr_daemon::admin::recent_log::RecentLog;
 use pitr_daemon::json;
 use pitr_daemon::stderr::{self, LogLine};
-use pitr_foundation::time;
+use pitr_notation::time;
 use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::{Map, Value};

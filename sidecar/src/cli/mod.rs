@@ -102,15 +102,15 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
-use help::WithOverview;
 use pitr_daemon::stderr::FlushAtEnd;
-use pitr_foundation::cluster::rate::Limited;
+use pitr_failure::{Code, Exit, Failure};
+use pitr_notation::time;
+use pitr_tikv::cluster::rate::Limited;
 
 use self::interrupt::Interrupt;
 use self::reading::reading;
 use self::wrong_location::Locations;
-use pitr_failure::{Code, Exit, Failure};
-use pitr_foundation::time;
+use help::WithOverview;
 
 /// How long a verb may take to notice a signal.
 const STUCK_OUTPUT: Duration = Duration::from_secs(5);

@@ -9,14 +9,13 @@ use std::io::{self, BufWriter, ErrorKind, IsTerminal, Stdout, Write};
 use std::sync::{LazyLock, OnceLock};
 
 use parking_lot::RwLock;
-use serde::Serialize;
-use tabwriter::TabWriter;
-
 use pitr_cluster::tasks::Task;
 use pitr_daemon::advice::KnownArguments;
 use pitr_daemon::{json, stderr};
 use pitr_failure::{Advice, Code, Failure};
-pub use pitr_foundation::size::bytes;
+pub use pitr_notation::size::bytes;
+use serde::Serialize;
+use tabwriter::TabWriter;
 
 use super::argument_secrets::ArgumentSecrets;
 use super::{Outcome, result_file};

@@ -2,16 +2,17 @@
 
 use std::path::PathBuf;
 
+use pitr_buckets::StorageUrl;
 use pitr_budget::MemoryBudget;
+use pitr_catalog::{When, rounded};
 use pitr_daemon::config::ByteSize;
 use pitr_daemon::storage;
 use pitr_failure::Failure;
-use pitr_foundation::StorageUrl;
-use pitr_foundation::time::{self, Point};
-use pitr_operations::past::{Access, Options};
+use pitr_notation::time::{self, Point};
+use pitr_queries::{Access, Options};
+use pitr_reader::br::BrArchive;
+use pitr_reader::{Begin, LogSource, Policy};
 use pitr_restore_worker::Env;
-use pitr_timeline::br::BrArchive;
-use pitr_timeline::{Begin, LogSource, Policy, When, rounded};
 
 use super::args::{StorageArgs, or_name_at, point_at, start_point};
 use super::key_args::{KeyArgs, SnapshotKeyArgs};

@@ -6,7 +6,7 @@ use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt as _;
 
 use clap::builder::{OsStringValueParser, TypedValueParser};
-use pitr_foundation::storage::quoted;
+use pitr_buckets::storage::quoted;
 use pitr_juicefs::model::mounts;
 use pitr_volume::path::{self, VolumePath};
 

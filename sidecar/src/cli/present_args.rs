@@ -1,15 +1,16 @@
-//! The flags and messages of the commands that wait for [the present](pitr_timeline::present).
+//! The flags and messages of the commands that wait for [the present](pitr_recovery_window::present).
 
 use std::pin::pin;
 use std::sync::OnceLock;
 use std::time::Duration;
 
 use pitr_archive::Archive;
+use pitr_catalog::When;
 use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
-use pitr_foundation::time;
-use pitr_timeline::present::{self, Present};
-use pitr_timeline::{LogSource, When};
+use pitr_notation::time;
+use pitr_reader::LogSource;
+use pitr_recovery_window::present::{self, Present};
 use tokio::time::timeout;
 
 use super::args::{PdArgs, duration};

@@ -1,7 +1,7 @@
 //! Suggests a log for a cluster that has just received its data.
 
-use pitr_foundation::cluster::{Cluster, members};
-use pitr_operations::preflight::own_log_backup;
+use pitr_tasks::preflight::own_log_backup;
+use pitr_tikv::cluster::{Cluster, members};
 
 use super::args::PdArgs;
 use super::output;

@@ -1,7 +1,7 @@
 //! `backup ratelimit` and `restore ratelimit`: change the rate of running snapshots or restores.
 
 use pitr_failure::Exit;
-use pitr_foundation::cluster::rate::{self, Limited};
+use pitr_tikv::cluster::rate::{self, Limited};
 use schemars::JsonSchema;
 use serde::Serialize;
 

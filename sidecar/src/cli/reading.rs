@@ -4,10 +4,10 @@ use std::future::pending;
 use std::time::Duration;
 
 use futures::FutureExt;
+use pitr_buckets::StorageUrl;
+use pitr_catalog::meanwhile::Watch;
 use pitr_failure::Code;
-use pitr_foundation::StorageUrl;
 use pitr_restore::StopSignal;
-use pitr_timeline::meanwhile::Watch;
 use tokio::time::timeout;
 
 use super::Outcome;

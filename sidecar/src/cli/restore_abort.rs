@@ -1,13 +1,13 @@
 //! `restore point --remove-volume`: removes a volume that was restored next to live data.
 
+use pitr_buckets::storage::quoted;
+use pitr_buckets::storage_url::environment;
 use pitr_failure::{Code, Failure};
-use pitr_foundation::cluster::Cluster;
-use pitr_foundation::plural::counted;
-use pitr_foundation::storage::quoted;
-use pitr_foundation::storage_url::environment;
 use pitr_juicefs::contents::hide::hide;
+use pitr_notation::plural::counted;
 use pitr_restore::volume_removal::{self, RemovalPlan};
 use pitr_storage::cloud::CloudAccess;
+use pitr_tikv::cluster::Cluster;
 use schemars::JsonSchema;
 use serde::Serialize;
 

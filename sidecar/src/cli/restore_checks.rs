@@ -4,17 +4,18 @@
 use std::path::PathBuf;
 
 use pitr_archive::Env;
+use pitr_buckets::storage_url::environment;
+use pitr_catalog::Timeline;
 use pitr_failure::{Advice, Code, Failure};
 use pitr_format::Ts;
-use pitr_foundation::cluster::Cluster;
-use pitr_foundation::storage_url::environment;
 use pitr_juicefs::restored::{self, Findings, Request};
-use pitr_operations::past::{Access, Options};
+use pitr_queries::{Access, Options};
+use pitr_reader::LogSource;
 use pitr_restore::{Restored, StopSignal};
 use pitr_restore_worker::restore::Versions;
 use pitr_standby::{Promoted, Source};
 use pitr_tables::restored::{NOTICE, turn_off_deletions};
-use pitr_timeline::{LogSource, Timeline};
+use pitr_tikv::cluster::Cluster;
 
 use super::args::PdArgs;
 use super::output;

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use indicatif::ProgressBar;
 use pitr_failure::{Exit, Failure};
-use pitr_foundation::time;
+use pitr_notation::time;
 use pitr_restore::workers::{WorkerProgress, WorkerReport};
 use pitr_restore::{Event, Job, Restored};
 use pitr_restore_worker::Progress;

@@ -5,16 +5,17 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use pitr_archive::verdict::{Cause, Gap, Purpose};
+use pitr_buckets::StorageUrl;
+use pitr_buckets::storage_url::environment;
 use pitr_budget::MemoryBudget;
+use pitr_catalog::When;
 use pitr_daemon::config::ByteSize;
 use pitr_daemon::storage;
 use pitr_failure::restore::interrupted;
 use pitr_failure::{Code, Exit, Failure};
-use pitr_foundation::StorageUrl;
-use pitr_foundation::cluster::now_or_local;
-use pitr_foundation::cluster::raw_keys::RawKeys;
-use pitr_foundation::storage_url::environment;
-use pitr_foundation::time::{self, Point};
+use pitr_notation::time::{self, Point};
+use pitr_reader::tidb::DdlReport;
+use pitr_reader::{Begin, CheckedState, KeySelection, LogSource, Policy, VolumeRename};
 use pitr_restore::delegation::Delegation;
 use pitr_restore::directory::{self, RestoredDirectory};
 use pitr_restore::estimate::Estimate;
@@ -27,9 +28,8 @@ use pitr_restore::{
 };
 use pitr_restore_worker::restore::Versions;
 use pitr_restore_worker::{Env, Progress};
-use pitr_timeline::CheckedState;
-use pitr_timeline::tidb::DdlReport;
-use pitr_timeline::{Begin, KeySelection, LogSource, Policy, VolumeRename, When};
+use pitr_tikv::cluster::now_or_local;
+use pitr_tikv::cluster::raw_keys::RawKeys;
 use schemars::JsonSchema;
 use serde::Serialize;
 

@@ -4,16 +4,16 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use pitr_budget::MemoryBudget;
+use pitr_catalog::base;
 use pitr_daemon::config::ByteSize;
 use pitr_failure::Failure;
 use pitr_failure::restore::interrupted;
-use pitr_foundation::time;
+use pitr_notation::time;
 use pitr_restore::report::SnapshotRestored;
 use pitr_restore::store_access::StoreAccess;
 use pitr_restore::{Job, Options, Source};
 use pitr_restore_worker::Env;
 use pitr_restore_worker::base::Base;
-use pitr_timeline::base;
 
 use super::args::{OutputArgs, PdArgs, StorageArgs};
 use super::interrupt::Interrupt;

@@ -4,16 +4,16 @@ use std::fmt;
 
 use futures::TryStreamExt;
 use pitr_failure::Exit;
-use pitr_operations::past::key_reader::KeyReader;
-use pitr_timeline::{KeySelection, Purpose};
+use pitr_queries::key_reader::KeyReader;
+use pitr_reader::{KeySelection, Purpose};
 use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::args::{OutputArgs, RangeArgs};
-use super::output::Lines;
+use super::output::{self, Lines};
 use super::past_args::PastArgs;
 use super::versions::Version;
-use super::{Outcome, archive, output};
+use super::{Outcome, archive};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -70,7 +70,7 @@ pub async fn run(args: Args) -> Outcome {
     let data = KeyReader::open(source, args.past.options()).await?;
     output::warn_of(&data.plan().warnings());
     let ranges = match wanted {
-        none if none.is_empty() => vec![pitr_foundation::ranges::everything()],
+        none if none.is_empty() => vec![pitr_notation::ranges::everything()],
         ranges => ranges,
     };
     let limit = args.limit.unwrap_or(u64::MAX);

@@ -4,15 +4,15 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
+use pitr_buckets::StorageUrl;
+use pitr_buckets::storage::keys_of_task;
+use pitr_buckets::storage_url::environment_with;
 use pitr_cluster::tasks::Task;
 use pitr_failure::{Code, Exit, Failure, advice, command};
-use pitr_foundation::StorageUrl;
-use pitr_foundation::cluster::Cluster;
-use pitr_foundation::storage::keys_of_task;
-use pitr_foundation::storage_url::environment_with;
-use pitr_operations::log;
-use pitr_operations::snapshot::backup::{Progress, Request};
-use pitr_operations::snapshot::due;
+use pitr_snapshots::backup::{Progress, Request};
+use pitr_snapshots::due;
+use pitr_tasks::log;
+use pitr_tikv::cluster::Cluster;
 
 use super::args::{OutputArgs, PdArgs};
 use super::key_args::KeyArgs;

@@ -2,12 +2,13 @@
 
 use std::sync::Arc;
 
+use pitr_buckets::StorageUrl;
+use pitr_catalog::When;
 use pitr_daemon::storage;
 use pitr_failure::Exit;
-use pitr_foundation::StorageUrl;
-use pitr_operations::snapshot::derived_snapshot::{self, MadeSnapshot};
+use pitr_reader::LogSource;
 use pitr_restore_worker::Progress;
-use pitr_timeline::{LogSource, When};
+use pitr_snapshots::derived_snapshot::{self, MadeSnapshot};
 
 use super::args::{OutputArgs, point_at};
 use super::verify_restore::RoomArgs;

@@ -2,12 +2,12 @@
 
 use pitr_archive::verdict::{Cause, Facts};
 use pitr_archive::{Archive, Env};
+use pitr_catalog::base::{Snapshot, SnapshotState};
+use pitr_catalog::doubts;
+use pitr_catalog::states::StatesReport;
 use pitr_daemon::storage;
 use pitr_failure::Exit;
-use pitr_foundation::time;
-use pitr_timeline::base::{Snapshot, SnapshotState};
-use pitr_timeline::doubts;
-use pitr_timeline::states::StatesReport;
+use pitr_notation::time;
 use schemars::JsonSchema;
 use serde::Serialize;
 

@@ -1,6 +1,6 @@
 //! The override that `log pause`, `log resume` and `log stop` share.
 
-use pitr_operations::preflight::Exception;
+use pitr_tasks::preflight::Exception;
 
 #[derive(Debug, clap::Args)]
 pub(super) struct UnsafeVersionArgs {

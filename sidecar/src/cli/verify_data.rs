@@ -3,9 +3,9 @@
 
 use indicatif::ProgressBar;
 use pitr_archive::Damage;
+use pitr_checks::data::{self, DataCheck, Stage};
+use pitr_checks::snapshots::SnapshotCheck;
 use pitr_failure::Exit;
-use pitr_operations::verification::data::{self, DataCheck, Stage};
-use pitr_operations::verification::snapshots::SnapshotCheck;
 use pitr_restore_worker::Env;
 use schemars::JsonSchema;
 use serde::Serialize;

@@ -4,16 +4,17 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use pitr_budget::MemoryBudget;
+use pitr_catalog::{Timeline, When};
+use pitr_checks::Verified;
 use pitr_daemon::config::ByteSize;
 use pitr_daemon::storage;
 use pitr_failure::{Exit, Failure};
-use pitr_foundation::cluster::Cluster;
-use pitr_foundation::ranges::RawRange;
-use pitr_foundation::time::Point;
-use pitr_operations::states;
-use pitr_operations::verification::{self, Verified};
+use pitr_notation::ranges::RawRange;
+use pitr_notation::time::Point;
+use pitr_reader::{KeySelection, LogSource};
 use pitr_restore_worker::{Env, Progress};
-use pitr_timeline::{KeySelection, LogSource, Timeline, When};
+use pitr_retention::states;
+use pitr_tikv::cluster::Cluster;
 
 use super::args::{OutputArgs, PdArgs, RangeArgs, StorageArgs, point_at};
 use super::key_args::KeyArgs;
@@ -122,10 +123,10 @@ impl ArchiveArgs {
             ..LogSource::at(timeline, When::given(point))
         };
         let shown = Arc::new(Progress::default());
-        let verifying = verification::run(
+        let verifying = pitr_checks::run(
             source,
             temp_dir,
-            live.map(verification::Live::Requested),
+            live.map(pitr_checks::Live::Requested),
             shown.clone(),
         );
         progress::restoring(verifying, &shown).await
@@ -138,7 +139,7 @@ pub async fn run(args: Args) -> Outcome {
     let archive = args.archive.open().await?;
     let point = match point {
         Some(point) => point,
-        None => Point::Tso(verification::random_moment(&archive).await?),
+        None => Point::Tso(pitr_checks::random_moment(&archive).await?),
     };
     if let Some(text) = &args.at {
         let (when, is_name) = (

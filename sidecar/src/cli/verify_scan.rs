@@ -2,14 +2,14 @@
 //! the same have the same digest: that is how a restore is compared with its source.
 
 use bytes::Bytes;
+use pitr_catalog::time_gate::Limit;
+use pitr_checks::while_gc_is_held;
 use pitr_cluster::pd::RegionListing;
 use pitr_failure::{Exit, Failure};
 use pitr_format::{EncodedKey, EncodedRange, Ts};
-use pitr_foundation::cluster::{Cluster, scan};
-use pitr_foundation::ranges::RawRange;
-use pitr_foundation::time::{self, Point};
-use pitr_operations::verification::while_gc_is_held;
-use pitr_timeline::time_gate::Limit;
+use pitr_notation::ranges::RawRange;
+use pitr_notation::time::{self, Point};
+use pitr_tikv::cluster::{Cluster, scan};
 use schemars::JsonSchema;
 use serde::Serialize;
 

@@ -2,8 +2,8 @@
 
 use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
-use pitr_foundation::time;
-use pitr_operations::past::scan::Found;
+use pitr_notation::time;
+use pitr_queries::scan::Found;
 use schemars::JsonSchema;
 use serde::Serialize;
 

@@ -3,17 +3,18 @@
 use std::net::{SocketAddr, TcpListener};
 use std::path::PathBuf;
 
+use pitr_catalog::When;
 use pitr_cluster::tls::{Security, TlsConfig};
 use pitr_daemon::config::Config;
 use pitr_failure::{Code, Exit, Failure};
 use pitr_format::Ts;
-use pitr_foundation::time::{self, Point, Shown};
 use pitr_juicefs::diff::Differences;
 use pitr_juicefs::model::tree::Tree;
-use pitr_operations::past::PastData;
-use pitr_operations::past::view::{View, owner_only};
+use pitr_notation::time::{self, Point, Shown};
+use pitr_queries::PastData;
+use pitr_queries::view::{View, owner_only};
+use pitr_reader::{KeySelection, LogSource, Purpose};
 use pitr_restore_worker::restore::Versions;
-use pitr_timeline::{KeySelection, LogSource, Purpose, When};
 use pitr_volume::ranges::setting_key;
 use pitr_volume::setting::Setting;
 use schemars::JsonSchema;

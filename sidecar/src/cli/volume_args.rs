@@ -2,16 +2,17 @@
 
 use std::sync::OnceLock;
 
+use pitr_buckets::storage::quoted;
+use pitr_catalog::doubts;
 use pitr_failure::{Code, Failure};
-use pitr_foundation::juicefs::range_of;
-use pitr_foundation::storage::quoted;
-use pitr_foundation::time;
 use pitr_juicefs::bursts::Start;
 use pitr_juicefs::diff::Differences;
 use pitr_juicefs::model::volumes;
 use pitr_juicefs::search::Archived;
-use pitr_operations::past::Access;
-use pitr_timeline::{KeySelection, LogSource, Trust, doubts};
+use pitr_notation::time;
+use pitr_queries::Access;
+use pitr_reader::{KeySelection, LogSource, Trust};
+use pitr_tikv::juicefs::range_of;
 
 use super::args::OutputArgs;
 use super::diff::FileType;

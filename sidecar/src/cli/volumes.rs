@@ -3,14 +3,14 @@
 use std::sync::Arc;
 
 use pitr_archive::Env;
+use pitr_buckets::StorageUrl;
+use pitr_buckets::storage_url::environment;
 use pitr_daemon::storage;
 use pitr_failure::{Exit, Failure};
-use pitr_foundation::StorageUrl;
-use pitr_foundation::storage_url::environment;
-use pitr_operations::volumes::{self, Role, Volume};
+use pitr_reader::{Begin, LogSource, Policy, Purpose, Trust};
+use pitr_recovery_window::ArchiveFacts;
 use pitr_restore_worker::Progress;
-use pitr_timeline::recovery_window::ArchiveFacts;
-use pitr_timeline::{Begin, LogSource, Policy, Purpose, Trust};
+use pitr_tasks::volumes::{self, Role, Volume};
 use schemars::JsonSchema;
 use serde::Serialize;
 

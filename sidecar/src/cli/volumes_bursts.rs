@@ -1,24 +1,23 @@
 //! `volumes history --bursts`: the bursts of destructive changes in a folder.
 
-use std::fmt;
-use std::slice;
+use std::{fmt, slice};
 
+use pitr_buckets::storage::quoted;
 use pitr_failure::{Code, Exit, Failure, command};
 use pitr_format::Ts;
-use pitr_foundation::storage::quoted;
-use pitr_foundation::time;
 use pitr_juicefs::bursts::{self, Burst, Choice, Removal, Start};
 use pitr_juicefs::diff::Differences;
 use pitr_juicefs::model::spelling::Speller;
 use pitr_juicefs::model::tree::Tree;
-use pitr_operations::past::Access;
+use pitr_notation::time;
+use pitr_queries::Access;
 use pitr_volume::path::VolumePath;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::output::Lines;
+use super::Outcome;
+use super::output::{self, Lines};
 use super::volume_args::{ArchivedVolume, Interval, say_notes};
-use super::{Outcome, output};
 
 /// The characters of the longest bar.
 const BAR_WIDTH: u64 = 40;

@@ -3,28 +3,28 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+use pitr_buckets::storage_url::environment;
 use pitr_failure::{Code, Exit, Failure};
-use pitr_foundation::plural::counted;
-use pitr_foundation::storage_url::environment;
-use pitr_foundation::time::Point;
-use pitr_foundation::{juicefs, time};
 use pitr_juicefs::contents::check::{BucketOptions, CheckedFile, Contents, State};
 use pitr_juicefs::diff::Differences;
 use pitr_juicefs::model::lookup::LastLink;
 use pitr_juicefs::model::spelling::Speller;
 use pitr_juicefs::model::tree::Tree;
+use pitr_notation::plural::counted;
+use pitr_notation::time::{self, Point};
+use pitr_reader::KeySelection;
 use pitr_storage::cloud::Retention;
-use pitr_timeline::KeySelection;
+use pitr_tikv::juicefs;
 use pitr_volume::path::VolumePath;
 use schemars::JsonSchema;
 use serde::Serialize;
 
+use super::Outcome;
 use super::args::OutputArgs;
-use super::output::Lines;
+use super::output::{self, Lines};
 use super::past_args::PastArgs;
 use super::path_args::volume_path;
 use super::volume_args::{judge, say_notes};
-use super::{Outcome, output};
 
 const EXAMPLES: &str = "\
 Examples:

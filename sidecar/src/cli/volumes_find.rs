@@ -3,16 +3,16 @@
 use std::fmt;
 
 use pitr_failure::{Code, Exit, Failure};
-use pitr_foundation::time;
 use pitr_juicefs::search::{Match, Pattern};
-use pitr_operations::past::Access;
+use pitr_notation::time;
+use pitr_queries::Access;
 use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::diff::FileType;
-use super::output::Lines;
+use super::output::{self, Lines};
 use super::volume_args::{ArchivedVolume, Interval, path_argument, say_notes};
-use super::{Outcome, output, progress};
+use super::{Outcome, progress};
 
 const EXAMPLES: &str = "\
 Examples:

@@ -1,9 +1,9 @@
 //! `volumes hide`: hides contents again that `volumes undelete` showed.
 
+use pitr_buckets::storage_url::environment;
 use pitr_failure::Exit;
-use pitr_foundation::plural::counted;
-use pitr_foundation::storage_url::environment;
 use pitr_juicefs::contents::hide::{HiddenAgain, hide};
+use pitr_notation::plural::counted;
 use schemars::JsonSchema;
 use serde::Serialize;
 

@@ -2,24 +2,24 @@
 
 use std::fmt;
 
+use pitr_buckets::storage::quoted;
 use pitr_failure::{Advice, Code, Exit, Failure, advice, command};
-use pitr_foundation::storage::quoted;
-use pitr_foundation::time;
 use pitr_juicefs::contents::check::Contents;
 use pitr_juicefs::model::tree::Tree;
 use pitr_juicefs::search::History;
-use pitr_operations::past::Access;
+use pitr_notation::time;
+use pitr_queries::Access;
 use pitr_volume::keys::Kind;
 use pitr_volume::path::VolumePath;
 use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::diff::FileType;
-use super::output::Lines;
+use super::output::{self, Lines};
 use super::path_args::volume_path;
 use super::volume_args::{ArchivedVolume, Interval, path_argument, say_notes};
 use super::volumes_check::{BucketArgs, ShownState};
-use super::{Outcome, output, volumes_bursts};
+use super::{Outcome, volumes_bursts};
 
 const EXAMPLES: &str = "\
 Examples:

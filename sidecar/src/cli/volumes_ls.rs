@@ -4,27 +4,28 @@ use std::ffi::OsString;
 use std::fmt;
 use std::os::unix::ffi::OsStrExt as _;
 
+use pitr_buckets::storage::quoted;
+use pitr_catalog::When;
 use pitr_failure::{Code, Exit, Failure};
 use pitr_format::Ts;
-use pitr_foundation::storage::quoted;
-use pitr_foundation::time::{self, Point};
 use pitr_juicefs::diff::Differences;
 use pitr_juicefs::model::lookup::{LastLink, Resolved};
 use pitr_juicefs::model::spelling::Speller;
 use pitr_juicefs::model::tree::{Node, Tree};
-use pitr_operations::past::{Access, PastData};
+use pitr_notation::time::{self, Point};
+use pitr_queries::{Access, PastData};
+use pitr_reader::{LogSource, Purpose};
 use pitr_restore_worker::restore::Versions;
-use pitr_timeline::{LogSource, Purpose, When};
 use pitr_volume::keys::{Attributes, Kind};
 use pitr_volume::path::{self, VolumePath};
 use schemars::JsonSchema;
 use serde::Serialize;
 
+use super::Outcome;
 use super::diff::FileType;
-use super::output::Lines;
+use super::output::{self, Lines};
 use super::path_args::volume_path_text;
 use super::volume_args::{ArchivedVolume, judge, path_argument, say_notes};
-use super::{Outcome, output};
 
 const EXAMPLES: &str = "\
 Examples:

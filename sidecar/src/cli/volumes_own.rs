@@ -1,7 +1,7 @@
 //! `volumes own`: makes a restored JuiceFS volume the owner of its bucket.
 
 use pitr_failure::Exit;
-use pitr_foundation::juicefs::{EMPTY_CACHES, ownership};
+use pitr_tikv::juicefs::{EMPTY_CACHES, ownership};
 use schemars::JsonSchema;
 use serde::Serialize;
 

@@ -8,23 +8,23 @@ use std::path::{Path, PathBuf};
 use indicatif::ProgressBar;
 use pitr_failure::{Code, Exit, Failure};
 use pitr_format::Ts;
-use pitr_foundation::plural::counted;
-use pitr_foundation::time;
 use pitr_juicefs::bursts::require_no_gap;
 use pitr_juicefs::recover::{self, Event, Listed, Problem, Recovered, Request, Selection};
+use pitr_notation::plural::counted;
+use pitr_notation::time;
 use pitr_volume::path::VolumePath;
 use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::args::OutputArgs;
-use super::output::Lines;
+use super::output::{self, Lines};
 use super::past_args::PastArgs;
 use super::path_args::unambiguous_path;
 use super::present_args::PresentArgs;
 use super::volume_args::absence;
 use super::volumes_bursts::explain_choice;
 use super::volumes_check::{BucketArgs, ShownState};
-use super::{Outcome, output, progress};
+use super::{Outcome, progress};
 
 const EXAMPLES: &str = "\
 Examples:

@@ -2,14 +2,14 @@
 
 use pitr_failure::{Code, Exit, Failure};
 use pitr_format::Ts;
-use pitr_foundation::plural::counted;
-use pitr_foundation::time::Point;
 use pitr_juicefs::contents::check::State;
 use pitr_juicefs::contents::undelete::{Undeleted, adopt_from_recoveries, undelete};
 use pitr_juicefs::diff::Differences;
+use pitr_notation::plural::counted;
+use pitr_notation::time::Point;
+use pitr_reader::{KeySelection, LogSource, VolumeRename};
 use pitr_restore::volume_restore::VolumeOrigin;
 use pitr_restore::{Job, Options, Source};
-use pitr_timeline::{KeySelection, LogSource, VolumeRename};
 use pitr_volume::path::VolumePath;
 use schemars::JsonSchema;
 use serde::Serialize;

@@ -6,25 +6,25 @@ use std::fmt;
 use std::path::PathBuf;
 
 use indicatif::ProgressBar;
+use pitr_buckets::storage::quoted;
 use pitr_failure::{Exit, advice, command};
-use pitr_foundation::storage::quoted;
-use pitr_foundation::time;
 use pitr_juicefs::bursts::require_no_gap;
 use pitr_juicefs::search::Archived;
 use pitr_juicefs::undo::{self, Action, Change, Event, Mode, Problem, Report, Request, Status};
-use pitr_timeline::Trust;
+use pitr_notation::time;
+use pitr_reader::Trust;
 use pitr_volume::path::VolumePath;
 use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::args::OutputArgs;
-use super::output::Lines;
+use super::output::{self, Lines};
 use super::past_args::PastArgs;
 use super::path_args::unambiguous_path;
 use super::present_args::PresentArgs;
 use super::volume_args::absence;
 use super::volumes_check::{BucketArgs, ShownState};
-use super::{Outcome, output, progress};
+use super::{Outcome, progress};
 
 const EXAMPLES: &str = "\
 Examples:

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use clap::ArgMatches;
+use pitr_buckets::StorageUrl;
 use pitr_failure::{Code, Exit, Failure};
 use pitr_format::object_name::BACKUP_META;
-use pitr_foundation::StorageUrl;
 use pitr_storage::{Storage, StorageError};
 use tokio::time::timeout;
 

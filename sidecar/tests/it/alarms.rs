@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use pitr_cluster::tasks::keys;
 use pitr_format::Ts;
-use pitr_foundation::cluster::pause_key::Pause;
 use pitr_test_support::ports::free_address;
+use pitr_tikv::cluster::pause_key::Pause;
 
 use crate::bucket::nobody;
 use crate::command::tikv_pitr;

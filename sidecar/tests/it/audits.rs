@@ -8,7 +8,7 @@ use pitr_cluster::kv::KvClient;
 use pitr_format::catalog::CATALOG_DIR;
 use pitr_format::key::append_encoded;
 use pitr_format::{Ts, tidb_keys};
-use pitr_foundation::time;
+use pitr_notation::time;
 use serde_json::Value;
 
 use crate::command::{Ran, tikv_pitr};

@@ -14,10 +14,10 @@ use pitr_format::Ts;
 use pitr_format::finding::FindingKind;
 use pitr_format::meta::{decode_metadata, encode_metadata};
 use pitr_format::object_name::MetaName;
-use pitr_operations::snapshot::request::SNAPSHOT_DUE;
 use pitr_proto::kvrpcpb::ScanLockRequest;
 use pitr_proto::logbackup::log_backup_server::{LogBackup, LogBackupServer};
 use pitr_proto::logbackup::*;
+use pitr_snapshots::request::SNAPSHOT_DUE;
 use prost_reflect::{DescriptorPool, DynamicMessage};
 use serde_json::json;
 use tokio::runtime::Runtime;
@@ -422,8 +422,8 @@ fn a_log_that_begins_in_the_past_is_refused_while_a_stranger_raises_checkpoints(
     // The operator asks this before it stops a log.
     let checked = Client::of(&cluster).ask(async |_| {
         let connected =
-            pitr_foundation::cluster::Cluster::connect(&cluster.pds(), &cluster.security()).await?;
-        pitr_operations::log::restart::check(
+            pitr_tikv::cluster::Cluster::connect(&cluster.pds(), &cluster.security()).await?;
+        pitr_tasks::log::restart::check(
             &connected,
             "t",
             &url,

@@ -1,7 +1,7 @@
 //! `check`, and the same list when a log or a sidecar begins.
 
 use pitr_format::Ts;
-use pitr_foundation::time::Point;
+use pitr_notation::time::Point;
 
 use crate::command::tikv_pitr;
 use crate::gaps::{metas, objects, remove};

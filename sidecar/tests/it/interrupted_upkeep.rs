@@ -2,20 +2,21 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::SeqCst;
 
 use pitr_archive::sorted::pace::Limits;
 use pitr_archive::{Archive, Env};
+use pitr_catalog::Timeline;
 use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
 use pitr_format::lock::TRUNCATING;
-use pitr_operations::log::compact::compact;
-use pitr_operations::retention::{Keep, Retention};
-use pitr_operations::snapshot::derived_snapshot;
-use pitr_operations::verification;
+use pitr_reader::LogSource;
+use pitr_retention::{Keep, Retention};
+use pitr_snapshots::derived_snapshot;
 use pitr_storage::fault::{Call, Fault, FaultPlan, FaultyStorage, Rule, When};
 use pitr_storage::{SharedStorage, StorageErrorKind, open_url};
-use pitr_timeline::{LogSource, Timeline};
+use pitr_tasks::log::compact::compact;
 use tempfile::TempDir;
 
 use crate::shared_snapshots::Regions;
@@ -54,7 +55,7 @@ impl Upkeep {
 async fn moment(archive: Archive, at: Ts) -> Result<LogSource, Failure> {
     Ok(LogSource::at(
         Timeline::of(archive).await?,
-        pitr_timeline::When::at(at),
+        pitr_catalog::When::at(at),
     ))
 }
 
@@ -127,7 +128,7 @@ impl Prepared {
             .await
             .unwrap();
         let source = moment(archive, self.at).await.unwrap();
-        let verified = verification::run(source, self.temp_dir(), None, Arc::default()).await;
+        let verified = pitr_checks::run(source, self.temp_dir(), None, Arc::default()).await;
         let verified = verified.unwrap_or_else(|failure| panic!("{what}: {failure:?}"));
         let restored = (verified.scan_digest, verified.keys);
         assert_eq!(restored, self.seen, "{what}");

@@ -8,8 +8,8 @@ use bytes::Bytes;
 use pitr_cluster::kv::KvClient;
 use pitr_cluster::pd::PdClient;
 use pitr_format::Ts;
-use pitr_foundation::cluster::Cluster as Connected;
-use pitr_foundation::juicefs;
+use pitr_tikv::cluster::Cluster as Connected;
+use pitr_tikv::juicefs;
 use serde_json::Value;
 
 use crate::command::tikv_pitr;

@@ -1,8 +1,8 @@
 //! What long-term states cost in requests, and what they require of a log that TiKV wrote. `tests/test_long_term_states.py` has the
 //! tests in which months pass.
 
+use pitr_catalog::states::{self, Index, Name, State, store};
 use pitr_format::Ts;
-use pitr_timeline::states::{self, Index, Name, State, store};
 use uuid::Uuid;
 
 use crate::archives::GoldenArchive;

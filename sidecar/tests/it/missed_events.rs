@@ -6,9 +6,9 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use pitr_cluster::etcd::{EtcdClient, Lease};
 use pitr_cluster::tasks::{TaskRegistry, keys};
-use pitr_foundation::cluster::pause_key::Pause;
 use pitr_proto::mvccpb::Event;
 use pitr_proto::mvccpb::event::EventType;
+use pitr_tikv::cluster::pause_key::Pause;
 use tokio::runtime::Runtime;
 
 use crate::builtin::{World, raise_checkpoint, start_into};

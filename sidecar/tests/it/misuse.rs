@@ -3,7 +3,7 @@
 
 use std::process::Command;
 
-use pitr_timeline::states::names::is_name;
+use pitr_catalog::states::names::is_name;
 
 use crate::command::{Ran, fits};
 

@@ -1,7 +1,7 @@
 //! The credentials of the storage change while a log runs. `tests/interop/tikv/against_rotation.py` has the same with a real TiKV.
 
 use pitr_coordinator::renewal::PAUSE_MESSAGE;
-use pitr_foundation::cluster::pause_key::Pause;
+use pitr_tikv::cluster::pause_key::Pause;
 
 use crate::bucket::{Bucket, SECRETS};
 use crate::builtin::BACKS_UP;

@@ -3,14 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use pitr_budget::MemoryBudget;
+use pitr_catalog::{Timeline, When};
 use pitr_format::Ts;
 use pitr_format::write_cf::{WriteType, WriteView};
-use pitr_operations::past::history::History;
-use pitr_operations::past::scan::Found;
-use pitr_operations::past::{Access, Options, PastData};
+use pitr_queries::history::History;
+use pitr_queries::scan::Found;
+use pitr_queries::{Access, Options, PastData};
+use pitr_reader::LogSource;
 use pitr_restore_worker::Env;
 use pitr_restore_worker::restore::Versions;
-use pitr_timeline::{LogSource, Timeline, When};
 use serde_json::Value;
 
 use crate::archive_verbs::rows;

@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use pitr_cluster::etcd::EtcdClient;
 use pitr_cluster::tasks::keys;
 use pitr_format::Ts;
-use pitr_foundation::cluster::pause_key::Pause;
 use pitr_proto::backup::StreamBackupTaskInfo;
+use pitr_tikv::cluster::pause_key::Pause;
 use prost::Message;
 use tokio::runtime::Runtime;
 

@@ -3,9 +3,9 @@
 
 use pitr_failure::Code;
 use pitr_format::{EncodedRange, Ts, object_name, start_probe};
-use pitr_foundation::cluster::Cluster as Clients;
 use pitr_restore::last;
 use pitr_restore::registration::{RegisteredRestore, Registration};
+use pitr_tikv::cluster::Cluster as Clients;
 use tokio::runtime::Runtime;
 
 use crate::archives::GoldenArchive;

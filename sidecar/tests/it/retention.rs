@@ -3,7 +3,7 @@
 use pitr_format::Ts;
 use pitr_format::object_name::checkpoint_path;
 use pitr_format::start_probe::StartProbe;
-use pitr_foundation::time::local_now;
+use pitr_notation::time::local_now;
 use serde_json::Value;
 
 use crate::command::{Ran, tikv_pitr};
@@ -171,7 +171,7 @@ fn stopped_at(end: Ts) -> Storage {
     let runtime = tokio::runtime::Runtime::new().unwrap();
     runtime.block_on(async {
         let storage = pitr_storage::open_url(&archive.url()).unwrap();
-        let created = pitr_timeline::archive::create(&storage, 7, "8.5.4", &probe);
+        let created = pitr_catalog::archive::create(&storage, 7, "8.5.4", &probe);
         created.await.unwrap();
         let checkpoint = end.get().to_le_bytes().to_vec();
         let object = checkpoint_path(1);

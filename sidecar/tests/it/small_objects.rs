@@ -4,13 +4,13 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use pitr_catalog::catalog;
+use pitr_catalog::states::store::INDEX_DIR;
+use pitr_catalog::states::{STATE_RECORD, STATES_DIR};
 use pitr_format::catalog::{CURRENT, Catalog, MARKER};
 use pitr_format::ingested::Ingested;
 use pitr_format::object_name::{CHECKPOINT_DIR, SNAPSHOT_HEAD};
 use pitr_format::{Ts, backup_meta, checkpoint_ts, claim};
-use pitr_timeline::catalog;
-use pitr_timeline::states::store::INDEX_DIR;
-use pitr_timeline::states::{STATE_RECORD, STATES_DIR};
 use serde_json::Value;
 
 use crate::command::tikv_pitr;
@@ -112,7 +112,7 @@ const DATA: &str =
     "data that cannot be rebuilt: the damage is reported, and a new snapshot follows";
 const COPIES: &str = "large copies of the log, which readers replace with the originals";
 const SUPERSEDED: &str = "only format 1 has it: the tests of the migration harm it";
-const IN_REPAIR: &str = "this archive has none: the tests of `pitr_timeline::repair` harm it";
+const IN_REPAIR: &str = "this archive has none: the tests of `pitr_catalog::repair` harm it";
 
 fn has_expiry(bytes: &[u8]) -> bool {
     serde_json::from_slice::<Value>(bytes).is_ok_and(|lock| lock["expire_at"].is_string())

@@ -9,9 +9,9 @@ use std::time::Duration;
 use pitr_failure::Code;
 use pitr_format::Ts;
 use pitr_format::digest::ScanDigest;
-use pitr_foundation::cluster::Cluster as Connection;
-use pitr_operations::snapshot::backup::{Progress, Request};
-use pitr_operations::snapshot::due;
+use pitr_snapshots::backup::{Progress, Request};
+use pitr_snapshots::due;
+use pitr_tikv::cluster::Cluster as Connection;
 
 use crate::command::{Ran, tikv_pitr};
 use crate::system::{Client, Cluster, Sidecar, Storage, load, wait_until};
@@ -178,7 +178,7 @@ fn request_for(archive: &str) -> Request {
     Request {
         storage: pitr_storage::backend_of_url(archive).unwrap(),
         clouds: Default::default(),
-        ranges: vec![pitr_foundation::ranges::everything()],
+        ranges: vec![pitr_notation::ranges::everything()],
         at: None,
         archive: None,
         keys: Default::default(),

@@ -108,7 +108,7 @@ fn start_second_worker_on(
 ) -> Runtime {
     let runtime = Runtime::new().unwrap();
     let cluster = runtime.block_on(async {
-        let cluster = pitr_foundation::cluster::Cluster::connect(&target.pds(), &target.security())
+        let cluster = pitr_tikv::cluster::Cluster::connect(&target.pds(), &target.security())
             .await
             .unwrap();
         let incoming = TcpIncoming::bind(([127, 0, 0, 1], 0).into()).unwrap();

@@ -3,13 +3,13 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use pitr_catalog::base;
 use pitr_format::object_name::SNAPSHOT_SUMMARY;
 use pitr_format::sha256::Sha256;
 use pitr_format::write_cf::WriteRecord;
 use pitr_format::{Cf, Ts};
 use pitr_restore_worker::restore::{KnownFiles, summarize_table};
 use pitr_restore_worker::sst::Tables;
-use pitr_timeline::base;
 use serde_json::Value;
 
 use crate::bucket::Bucket;

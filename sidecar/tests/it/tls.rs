@@ -129,7 +129,7 @@ fn a_restore_worker_refuses_the_names_that_its_store_refuses() {
     let runtime = tokio::runtime::Runtime::new().unwrap();
     for (who, is_admitted) in [("person", true), ("cluster", false)] {
         let security = pitr_cluster::tls::Security::load(site.config(who)).unwrap();
-        let answer = runtime.block_on(pitr_foundation::cluster::pages::get(
+        let answer = runtime.block_on(pitr_tikv::cluster::pages::get(
             &security,
             &address().unwrap(),
             "/",

@@ -4,8 +4,8 @@ use std::fs;
 
 use pitr_format::Ts;
 use pitr_format::ingested::Ingested;
-use pitr_foundation::ranges::prefix_range;
 use pitr_lifecycle::{Step, World};
+use pitr_notation::ranges::prefix_range;
 
 use crate::command::tikv_pitr;
 use crate::modelled::{CATALOG, Modelled, flip_bit};

@@ -24,9 +24,9 @@ TiDB Operator has defects in some of these cases. This operator has a test for e
 * mistakes that are found after an object was created, or never:
   mistakes_are_refused_when_they_are_applied (against_operator.py)
 * a failed snapshot that takes the place of the last good one, which is deleted:
-  a_damaged_snapshot_stays_with_the_log_until_another_one_can_take_its_place (ops/operations/src/retention/mod.rs)
+  a_damaged_snapshot_stays_with_the_log_until_another_one_can_take_its_place (ops/retention/src/lib.rs)
 * a first failure that ends the retention for good:
-  the_same_command_finishes_a_truncation_that_was_interrupted (ops/operations/src/retention/mod.rs)
+  the_same_command_finishes_a_truncation_that_was_interrupted (ops/retention/src/lib.rs)
 """
 
 import http.server

@@ -1,8 +1,8 @@
 //! The coordinator cannot read the metrics of a store for a while, so it would not notice a range delete.
 
+use pitr_catalog::{catalog, findings};
 use pitr_format::Ts;
 use pitr_format::finding::{Finding, FindingKind};
-use pitr_timeline::{catalog, findings};
 
 use crate::oracle::Interval;
 use crate::{Violation, World};

@@ -7,18 +7,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::FutureExt;
 use pitr_cluster::kv::KvClient;
 use pitr_cluster::tls::Security;
 use pitr_failure::{Code, Failure};
-use pitr_foundation::cluster::Cluster;
 use pitr_playground::{Playground, PlaygroundConfig};
+use pitr_reader::LogSource;
 use pitr_restore::{Event, Job, Options, Source, TargetCluster};
 use pitr_restore_worker::Progress;
-use pitr_timeline::LogSource;
+use pitr_tikv::cluster::Cluster;
 use tempfile::TempDir;
 use tokio::sync::oneshot;
-
-use futures::FutureExt;
 
 use crate::answers::{Answer, Data, reports_loss};
 use crate::model::State;

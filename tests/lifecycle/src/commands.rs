@@ -7,23 +7,25 @@ use futures::future::LocalBoxFuture;
 use pitr_archive::catalog::migrate;
 use pitr_archive::sorted::StoreMetas;
 use pitr_archive::sorted::pace::Limits;
+use pitr_catalog::{When, base, catalog, holds, snapshot_folders};
+use pitr_checks::data;
 use pitr_failure::Failure;
 use pitr_format::lock::TRUNCATING;
 use pitr_format::object_name::{ROOT_DIR, checkpoint_path};
 use pitr_format::sorted_part::SORTED_DIR;
 use pitr_format::{Ts, checkpoint_ts};
-use pitr_foundation::time::lag;
 use pitr_jobs::{
     BrBackups, Completeness, DerivedSnapshots, Flushes, Index, LogSorting, RetentionJob, Summaries,
     Verifications, VolumeSorting,
 };
-use pitr_operations::log::compact::compact;
-use pitr_operations::retention::{Keep, Retention};
-use pitr_operations::snapshot::derived_snapshot;
-use pitr_operations::verification::data;
+use pitr_notation::time::lag;
 use pitr_proto::backup::BackupMeta;
+use pitr_reader::{Begin, LogSource};
+use pitr_recovery_window::pinning;
+use pitr_retention::{Keep, Retention};
+use pitr_snapshots::derived_snapshot;
 use pitr_storage::SharedStorage;
-use pitr_timeline::{Begin, LogSource, When, base, catalog, holds, pinning, snapshot_folders};
+use pitr_tasks::log::compact::compact;
 use prost::Message;
 use serde_json::{Value, json};
 

@@ -1,19 +1,20 @@
 //! A copy of the cluster writes into the archive, until the original takes the archive back with `log start --take-over`.
 
 use pitr_authority::claim::object;
+use pitr_catalog::archive;
 use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
 use pitr_format::claim::{Claim, short_name};
 use pitr_format::object_name::META_DIR;
-use pitr_operations::log::move_out::move_out_or_close;
-use pitr_timeline::archive;
+use pitr_tasks::log::move_out::move_out_or_close;
 
 use crate::answers::require_cause;
+use crate::model::Model;
 use crate::oracle::Interval;
 use crate::source::Unflushed;
 use crate::storage::Kill;
 use crate::world::CLUSTER_ID;
-use crate::{Violation, World, model::Model};
+use crate::{Violation, World};
 
 /// The cluster whose archive a copy has. Meanwhile, the model describes the copy, as the archive does.
 pub(crate) struct Original {

@@ -1,5 +1,6 @@
 //! The restores that each damaged object may affect. An object of a kind that is not named here must affect none.
 
+use pitr_catalog::snapshot_folders::folder_of;
 use pitr_format::Ts;
 use pitr_format::key_ring::KEYS_DIR;
 use pitr_format::object_name::{
@@ -7,7 +8,6 @@ use pitr_format::object_name::{
     TRUNCATE_SAFEPOINT,
 };
 use pitr_format::seal::SEALS_DIR;
-use pitr_timeline::snapshot_folders::folder_of;
 use serde_json::Value;
 
 use crate::World;

@@ -4,10 +4,10 @@ use pitr_archive::encryption::write_keys;
 use pitr_archive::fetch::FetchError;
 use pitr_encryption::{Keys, MasterKey, rotation};
 use pitr_format::cipher::SliceCipher;
-use pitr_foundation::Source;
 use pitr_jobs::KeyRingJob;
 use pitr_proto::encryptionpb::file_encryption_info::Mode;
 use pitr_storage::WriteKeys;
+use pitr_tikv::Source;
 
 use crate::answers::require_cause;
 use crate::steps::Sealing;

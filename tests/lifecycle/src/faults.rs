@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use pitr_catalog::catalog;
 use pitr_format::catalog::CATALOG_DIR;
 use pitr_format::meta_index::key_section::Directory;
 use pitr_format::object_name::{LOG_SUFFIX, META_INDEX_DIR, checkpoint_path};
-use pitr_timeline::catalog;
 
 use crate::World;
 use crate::steps::Harm;

@@ -2,28 +2,29 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use pitr_archive::sorted::SortedReport;
+use pitr_catalog::{ListingCache, Timeline, catalog};
 use pitr_encryption::Keys;
 use pitr_failure::Failure;
 use pitr_format::Ts;
 use pitr_format::finding::Finding;
-use pitr_foundation::cluster::Cluster;
-use pitr_foundation::ranges::{self, RawRange};
 use pitr_jobs::{
     Answer, Audit, Completeness, Host, Job, Load, Part, Snapshots, SourceCluster, Workspace,
 };
-use pitr_operations::snapshot::backup::SnapshotReport;
-use pitr_operations::snapshot::due;
-use pitr_operations::snapshot::request::SnapshotDue;
+use pitr_notation::ranges::{self, RawRange};
+use pitr_recovery_window::ArchiveFacts;
+use pitr_recovery_window::last_runs::LastRun;
 use pitr_restore_worker::sst::Tables;
+use pitr_snapshots::backup::SnapshotReport;
+use pitr_snapshots::due;
+use pitr_snapshots::request::SnapshotDue;
 use pitr_storage::SharedStorage;
-use pitr_timeline::last_runs::LastRun;
-use pitr_timeline::recovery_window::ArchiveFacts;
-use pitr_timeline::{ListingCache, Timeline, catalog};
+use pitr_tikv::cluster::Cluster;
 use tokio::task::{LocalSet, spawn_local};
 
 use crate::oracle::{Bypass, Quality};

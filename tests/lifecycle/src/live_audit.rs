@@ -3,17 +3,17 @@
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use pitr_catalog::catalog;
 use pitr_cluster::tls::Security;
 use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
 use pitr_format::catalog::upkeep::Round;
 use pitr_format::claim::{self, Claim};
 use pitr_format::key_version::KeyVersion;
-use pitr_foundation::cluster::Cluster;
-use pitr_foundation::time;
 use pitr_jobs::{Audit, Rotation, Routine};
+use pitr_notation::time;
 use pitr_playground::{Playground, PlaygroundConfig};
-use pitr_timeline::catalog;
+use pitr_tikv::cluster::Cluster;
 use tokio::task::spawn_blocking;
 
 use crate::copy::claim_of;

@@ -3,12 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use pitr_catalog::catalog;
+use pitr_catalog::states::{Name, PolicyChange, store};
 use pitr_failure::Failure;
 use pitr_format::Ts;
-use pitr_operations::retention::long_term::store_policy;
-use pitr_operations::states::{self, NewState};
-use pitr_timeline::states::{Name, PolicyChange, store};
-use pitr_timeline::{Begin, catalog};
+use pitr_reader::Begin;
+use pitr_retention::long_term::store_policy;
+use pitr_retention::states::{self, NewState};
 
 use crate::calendar::{Month, ZONE};
 use crate::copy::LogState;

@@ -7,18 +7,16 @@ use futures::TryStreamExt;
 use futures::future::LocalBoxFuture;
 use pitr_archive::Archive;
 use pitr_archive::verdict::Grade;
+use pitr_catalog::When;
 use pitr_failure::{Code, Failure};
 use pitr_format::{EncodedRange, Ts};
-use pitr_foundation::ranges;
-use pitr_operations::past::key_reader::KeyReader;
-use pitr_operations::past::{self, Access, PastData};
-use pitr_operations::verification;
+use pitr_notation::ranges;
+use pitr_queries::key_reader::KeyReader;
+use pitr_queries::{Access, PastData};
+use pitr_reader::{Begin, CheckedState, KeySelection, LogSource, Purpose, Writing};
+use pitr_recovery_window::{ArchiveFacts, assessment};
 use pitr_restore_worker::restore::Versions;
 use pitr_restore_worker::{RestoreOptions, restore};
-use pitr_timeline::recovery_window::ArchiveFacts;
-use pitr_timeline::{
-    Begin, CheckedState, KeySelection, LogSource, Purpose, When, Writing, assessment,
-};
 
 use crate::answers::{
     Answer, Data, Judged, Question, UNLOGGED_WARNING, UNPROVEN_WARNING, reports_loss,
@@ -271,7 +269,7 @@ impl World {
 
     async fn verify(&self, when: When) -> Result<Answer, Failure> {
         let source = LogSource::at(self.timeline(self.shared()).await?, when);
-        let verified = verification::run(source, self.temp_dir(), None, Arc::default()).await?;
+        let verified = pitr_checks::run(source, self.temp_dir(), None, Arc::default()).await?;
         Ok(Answer {
             at: verified.moment.ts(),
             is_success: verified.doubt.is_none(),
@@ -296,7 +294,7 @@ impl World {
     }
 
     async fn scan(&self, when: When, keys: Selection) -> Result<Answer, Failure> {
-        let options = past::Options {
+        let options = pitr_queries::Options {
             temp_dir: self.temp_dir(),
             cache_bytes: 1 << 30,
             access: Access::Scan,

@@ -10,9 +10,9 @@ use futures::future::LocalBoxFuture;
 use pitr_copy::{Copier, CopyReport, Options, Schedule, repair};
 use pitr_failure::Failure;
 use pitr_format::Ts;
-use pitr_foundation::time;
-use pitr_timeline::Begin;
-use pitr_timeline::recovery_window::ArchiveFacts;
+use pitr_notation::time;
+use pitr_reader::Begin;
+use pitr_recovery_window::ArchiveFacts;
 
 use crate::answers::{Answer, require_cause};
 use crate::model::Model;

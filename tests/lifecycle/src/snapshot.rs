@@ -3,16 +3,16 @@
 use std::path::Path;
 
 use bytes::Bytes;
+use pitr_catalog::snapshot_head::Head;
 use pitr_env::Random;
 use pitr_format::cipher::DataKey;
 use pitr_format::digest::Crc64Xor;
 use pitr_format::object_name::SNAPSHOT_HEAD;
 use pitr_format::snapshot_meta::SnapshotMeta;
 use pitr_format::{Cf, Ts};
-use pitr_foundation::ranges;
+use pitr_notation::ranges;
 use pitr_proto::backup::File;
 use pitr_restore_worker::sst::{SstFactory, SstWriter};
-use pitr_timeline::snapshot_head::Head;
 use sha2::{Digest as _, Sha256};
 
 use crate::storage::ModelStorage;

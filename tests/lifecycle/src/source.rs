@@ -1,16 +1,17 @@
 //! The cluster that is backed up: its transactions, flushes and snapshots, and the changes that bypass its log.
 
 use pitr_authority::history;
+use pitr_catalog::{When, catalog, ingest_notes, snapshot_folders};
+use pitr_checks::difference;
+use pitr_checks::differing_keys::{Comparison, DifferingRange};
 use pitr_format::catalog::{UnloggedChange, UnloggedKind};
 use pitr_format::cipher::SliceCipher;
 use pitr_format::ingested::Ingested;
 use pitr_format::object_name::{LOG_SUFFIX, META_DIR, SNAPSHOT_HEAD};
 use pitr_format::{EncodedRange, KvRecord, Ts, r_keys};
-use pitr_foundation::ranges;
-use pitr_operations::verification::difference;
-use pitr_operations::verification::differing_keys::{Comparison, DifferingRange};
+use pitr_notation::ranges;
+use pitr_reader::LogSource;
 use pitr_storage::SharedStorage;
-use pitr_timeline::{LogSource, When, catalog, ingest_notes, snapshot_folders};
 
 use crate::oracle::{Base, Bypass, Interval, Quality};
 use crate::snapshot::{Version, write_files, write_head};

@@ -8,14 +8,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::LocalBoxFuture;
+use pitr_catalog::When;
 use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
 use pitr_format::key::DATA_PREFIX;
-use pitr_foundation::time::Point;
+use pitr_notation::time::Point;
+use pitr_reader::LogSource;
 use pitr_restore::directory;
 use pitr_restore_worker::engine::rocks::RocksEngine;
 use pitr_restore_worker::engine::{Engine, EngineCf, EngineOp};
-use pitr_timeline::{LogSource, When};
 
 use crate::answers::{Answer, Data, reports_loss, require_cause, state_of};
 use crate::cluster::ClusterTarget;

@@ -4,10 +4,10 @@ use std::path::Path;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use pitr_foundation::cluster::Cluster;
 use pitr_restore::store_access::StoreAccess;
 use pitr_restore::workers::{self, Host, WorkerService, WorkerSource};
 use pitr_storage::{Location, SharedStorage};
+use pitr_tikv::cluster::Cluster;
 use tokio::runtime::{Builder, Runtime};
 use tonic::transport::Server;
 use tonic::transport::server::TcpIncoming;

@@ -9,15 +9,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::LocalBoxFuture;
+use pitr_catalog::{Timeline, archive};
 use pitr_encryption::{Keys, rotation};
 use pitr_failure::Failure;
 use pitr_format::catalog::{CATALOG_DIR, MARKER};
 use pitr_format::start_probe::StartProbe;
 use pitr_format::{Ts, claim};
-use pitr_foundation::ranges;
+use pitr_notation::ranges;
 use pitr_restore_worker::sst::Tables;
 use pitr_storage::SharedStorage;
-use pitr_timeline::{Timeline, archive};
 use tempfile::TempDir;
 use tokio::runtime::{Builder, Runtime};
 

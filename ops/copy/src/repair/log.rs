@@ -10,7 +10,7 @@ use pitr_archive::{Archive, Damage, coverage};
 use pitr_failure::Failure;
 use pitr_format::Ts;
 use pitr_format::object_name::{MetaName, copy_checkpoint_path};
-use pitr_foundation::time;
+use pitr_notation::time;
 use pitr_storage::SharedStorage;
 
 use super::{Repair, with_state_in_copy};

@@ -16,14 +16,14 @@ use pitr_archive::lineage::Lineage;
 use pitr_archive::lineage::evidence::Depth;
 use pitr_archive::stored::StoredObject;
 use pitr_archive::{Archive, Damage};
+use pitr_catalog::meanwhile::Watch;
+use pitr_catalog::{Timeline, running};
+use pitr_checks::data;
 use pitr_failure::{Advice, Code, Failure, NextCommand, advice};
 use pitr_format::Ts;
-use pitr_foundation::time;
-use pitr_operations::verification::data;
+use pitr_notation::time;
+use pitr_recovery_window::assessment::{self, Content};
 use pitr_storage::SharedStorage;
-use pitr_timeline::assessment::{self, Content};
-use pitr_timeline::meanwhile::Watch;
-use pitr_timeline::{Timeline, running};
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -242,9 +242,9 @@ impl Repair {
     async fn record_result(&self) -> Result<(), Failure> {
         let archive =
             Archive::open(self.transfer.to.clone(), self.transfer.options.env.clone()).await?;
-        pitr_timeline::repair::repair(&archive).await?;
+        pitr_catalog::repair::repair(&archive).await?;
         let (timeline, report) = (
-            Timeline::of(pitr_timeline::repair::close_filled_gaps(archive).await?).await?,
+            Timeline::of(pitr_catalog::repair::close_filled_gaps(archive).await?).await?,
             self.report.lock().clone(),
         );
         timeline

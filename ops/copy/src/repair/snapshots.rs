@@ -2,9 +2,9 @@
 
 use pitr_archive::Archive;
 use pitr_archive::snapshots::{Snapshot, expected, folders};
+use pitr_catalog::Timeline;
+use pitr_catalog::states::State;
 use pitr_failure::Failure;
-use pitr_timeline::Timeline;
-use pitr_timeline::states::State;
 
 use super::Repair;
 use crate::mirror::Mirror;

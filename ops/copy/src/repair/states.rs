@@ -3,13 +3,13 @@
 use bytes::Bytes;
 use pitr_archive::inventory::gaps;
 use pitr_archive::{Archive, Damage};
+use pitr_catalog::states::merging::rename_conflicts;
+use pitr_catalog::states::store::{self, INDEX_DIR};
+use pitr_catalog::states::unindexed::Unindexed;
+use pitr_catalog::states::{Index, Period, STATES_DIR, State, losses, record, recovery};
 use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
-use pitr_foundation::time;
-use pitr_timeline::states::merging::rename_conflicts;
-use pitr_timeline::states::store::{self, INDEX_DIR};
-use pitr_timeline::states::unindexed::Unindexed;
-use pitr_timeline::states::{Index, Period, STATES_DIR, State, losses, record, recovery};
+use pitr_notation::time;
 
 use super::{Repair, with_state_in_copy};
 use crate::report::DamageReport;

@@ -4,7 +4,7 @@ use std::fmt;
 use std::time::Duration;
 
 use pitr_format::Ts;
-use pitr_foundation::{size, time};
+use pitr_notation::{size, time};
 use pitr_volume::path::VolumePath;
 
 use super::activity::Harm;

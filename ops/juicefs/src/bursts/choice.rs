@@ -4,9 +4,9 @@ use std::collections::{BTreeSet, HashSet};
 
 use pitr_failure::{Code, Failure, advice, command};
 use pitr_format::Ts;
-use pitr_foundation::time::{self, lag};
-use pitr_operations::past::Options;
-use pitr_timeline::{LogSource, Policy};
+use pitr_notation::time::{self, lag};
+use pitr_queries::Options;
+use pitr_reader::{LogSource, Policy};
 use pitr_volume::path::VolumePath;
 
 use super::activity::PAUSE;

@@ -7,8 +7,8 @@ use std::ops::ControlFlow;
 use std::time::Duration;
 
 use pitr_format::Ts;
-use pitr_foundation::time::lag;
-use pitr_operations::past::scan::{VersionSpan, VersionVisitor};
+use pitr_notation::time::lag;
+use pitr_queries::scan::{VersionSpan, VersionVisitor};
 use pitr_volume::keys::{self, Attributes, Key, Kind, Part, ROOT_INODE, TRASH_INODE};
 use pitr_volume::slices::{self, Write};
 

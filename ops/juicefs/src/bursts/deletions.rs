@@ -5,7 +5,7 @@ use std::cmp::Reverse;
 use std::slice;
 
 use pitr_failure::{Code, Failure, advice, command};
-use pitr_foundation::time;
+use pitr_notation::time;
 use pitr_volume::path::VolumePath;
 
 use super::choice::MAX_ALTERNATIVES;

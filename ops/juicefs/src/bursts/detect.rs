@@ -5,7 +5,7 @@ use std::collections::HashSet;
 use std::time::Duration;
 
 use pitr_format::Ts;
-use pitr_foundation::time::lag;
+use pitr_notation::time::lag;
 use pitr_volume::keys::Kind;
 use pitr_volume::path::{self, VolumePath};
 

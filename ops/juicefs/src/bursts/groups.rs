@@ -14,7 +14,7 @@ use std::mem;
 use std::time::Duration;
 
 use pitr_format::Ts;
-use pitr_foundation::time::lag;
+use pitr_notation::time::lag;
 use pitr_volume::keys::Kind;
 
 use super::activity::{Harm, PAUSE, follows};

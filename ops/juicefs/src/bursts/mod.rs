@@ -54,7 +54,7 @@ const MAX_COUNTED_RENAMES: usize = 10;
 const MAX_TRACED_PATHS: usize = 1_000;
 
 /// Returns the bursts at and below stored paths, in the time of the log. The most likely accident is first, and the least likely ones are
-/// omitted if there are very many. Call it within [`while_read`](pitr_operations::past::PastData::while_read).
+/// omitted if there are very many. Call it within [`while_read`](pitr_queries::PastData::while_read).
 pub async fn find(
     log: &Differences,
     volume: &str,

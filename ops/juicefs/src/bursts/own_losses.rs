@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, HashSet};
 use std::iter;
 
 use pitr_format::Ts;
-use pitr_foundation::plural::counted;
-use pitr_foundation::time;
+use pitr_notation::plural::counted;
+use pitr_notation::time;
 use pitr_volume::keys::Kind;
 
 use super::choice::MAX_ALTERNATIVES;

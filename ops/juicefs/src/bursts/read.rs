@@ -8,9 +8,9 @@ use std::mem;
 
 use pitr_failure::{Code, Failure, advice, command};
 use pitr_format::Ts;
-use pitr_foundation::ranges::of_key;
-use pitr_foundation::time;
-use pitr_operations::past::PastData;
+use pitr_notation::ranges::of_key;
+use pitr_notation::time;
+use pitr_queries::PastData;
 use pitr_volume::keys::{self, Kind, ROOT_INODE};
 use pitr_volume::path::VolumePath;
 use pitr_volume::ranges::{RawRange, inode_range};

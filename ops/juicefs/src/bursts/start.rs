@@ -1,7 +1,7 @@
 //! Whether the start of a search may have cut off the beginning of a burst.
 
 use pitr_format::Ts;
-use pitr_foundation::time;
+use pitr_notation::time;
 
 use super::Burst;
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use pitr_format::Ts;
-use pitr_operations::past::scan::{VersionSpan, VersionVisitor};
+use pitr_queries::scan::{VersionSpan, VersionVisitor};
 use pitr_volume::keys::{self, Kind, ROOT_INODE};
 use pitr_volume::path::VolumePath;
 

@@ -4,9 +4,9 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use pitr_failure::Failure;
-use pitr_foundation::juicefs::bucket::{history, location, parse_setting};
 use pitr_storage::cloud::{CloudAccess, ObjectHistory, Retention, Visibility};
 use pitr_storage::{Location, SharedStorage};
+use pitr_tikv::juicefs::bucket::{history, location, parse_setting};
 use pitr_volume::setting::Setting;
 
 /// The folder of a volume in its bucket.

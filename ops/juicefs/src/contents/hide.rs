@@ -6,15 +6,15 @@
 use std::collections::BTreeSet;
 
 use futures::TryStreamExt as _;
+use pitr_failure::{Code, Failure};
 use pitr_storage::cloud::CloudAccess;
+use pitr_tikv::cluster::Cluster;
+use pitr_tikv::juicefs;
+use pitr_volume::slices::Block;
 
 use super::bucket::Bucket;
 use super::{records, trial};
 use crate::model::objects::slices_of;
-use pitr_failure::{Code, Failure};
-use pitr_foundation::cluster::Cluster;
-use pitr_foundation::juicefs;
-use pitr_volume::slices::Block;
 
 /// Objects that are hidden at a time.
 const AT_ONCE: usize = 32;

@@ -1,13 +1,13 @@
 //! Records of the objects that `undelete` showed again, in the bucket that has them. They are written before the objects are shown, so that
 //! whatever ends it, each of these objects can be hidden again, and no other is.
 
+use pitr_buckets::json;
+use pitr_failure::{Code, Failure};
 use pitr_storage::cloud::Visibility;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::bucket::Bucket;
-use pitr_failure::{Code, Failure};
-use pitr_foundation::json;
 
 /// Where they are, below the folder of the volume. JuiceFS lists the contents of files elsewhere.
 const FOLDER: &str = "tikv-pitr/shown/";

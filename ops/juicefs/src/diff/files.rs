@@ -8,8 +8,8 @@ use std::rc::Rc;
 
 use pitr_failure::Failure;
 use pitr_format::Ts;
-use pitr_operations::past::comparison::{Comparison, PairScan};
-use pitr_operations::past::scan::Entry;
+use pitr_queries::comparison::{Comparison, PairScan};
+use pitr_queries::scan::Entry;
 use pitr_volume::keys::{self, Attributes, Key, Kind, Part, TRASH_INODE};
 use pitr_volume::path::VolumePath;
 

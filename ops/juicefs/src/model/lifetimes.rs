@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use pitr_failure::{Advice, Failure, advice, command};
 use pitr_format::{EncodedRange, Ts};
-use pitr_foundation::ranges::of_key;
-use pitr_foundation::time;
-use pitr_operations::past::scan::{Entry, Found, Scan};
+use pitr_notation::ranges::of_key;
+use pitr_notation::time;
+use pitr_queries::scan::{Entry, Found, Scan};
 use pitr_volume::keys::{self, Key, Kind, ROOT_INODE, TRASH_INODE};
 use pitr_volume::path::{self, VolumePath};
 

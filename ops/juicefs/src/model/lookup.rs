@@ -8,7 +8,7 @@ use std::collections::{BTreeSet, HashSet};
 
 use pitr_failure::{Advice, Code, Failure};
 use pitr_format::Ts;
-use pitr_foundation::time;
+use pitr_notation::time;
 use pitr_volume::keys::{Kind, ROOT_INODE};
 use pitr_volume::path::{self, VolumePath};
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use pitr_failure::Failure;
 use pitr_format::{EncodedRange, Ts};
-use pitr_foundation::time;
+use pitr_notation::time;
 use pitr_volume::keys::{self, Attributes, Kind};
 use pitr_volume::slices;
 

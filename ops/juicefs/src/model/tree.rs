@@ -4,9 +4,9 @@ use std::collections::{HashMap, VecDeque};
 
 use pitr_failure::{Code, Failure, advice, command};
 use pitr_format::Ts;
-use pitr_foundation::time;
-use pitr_operations::past::PastData;
-use pitr_operations::past::scan::{Entry, Scan};
+use pitr_notation::time;
+use pitr_queries::PastData;
+use pitr_queries::scan::{Entry, Scan};
 use pitr_volume::acl;
 use pitr_volume::keys::{self, Attributes, Key, Kind, ROOT_INODE, TRASH_INODE};
 use pitr_volume::path::VolumePath;

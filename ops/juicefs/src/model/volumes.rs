@@ -2,9 +2,9 @@
 
 use pitr_failure::{Code, Failure};
 use pitr_format::{EncodedRange, Ts};
-use pitr_operations::past::{Access, Options, PastData};
+use pitr_queries::{Access, Options, PastData};
+use pitr_reader::LogSource;
 use pitr_restore_worker::restore::Versions;
-use pitr_timeline::LogSource;
 use pitr_volume::ranges::{range_of, volume_of};
 
 use super::tree::Tree;

@@ -6,7 +6,7 @@ use std::collections::HashMap;
 
 use pitr_failure::Failure;
 use pitr_format::Ts;
-use pitr_timeline::LogSource;
+use pitr_reader::LogSource;
 use pitr_volume::path::VolumePath;
 
 use super::list::Listed;

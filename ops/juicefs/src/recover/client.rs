@@ -20,7 +20,7 @@ use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::client::legacy::{Client as HttpClient, ResponseFuture};
 use hyper_util::rt::TokioExecutor;
 use pitr_failure::{Code, Failure, chain};
-use pitr_foundation::juicefs::MetadataUrls;
+use pitr_tikv::juicefs::MetadataUrls;
 use tokio::net::TcpSocket;
 use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep, timeout};

@@ -36,9 +36,9 @@ use std::path::PathBuf;
 
 use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
-use pitr_foundation::time::Point;
-use pitr_operations::past::Options;
-use pitr_timeline::{LogSource, Trust};
+use pitr_notation::time::Point;
+use pitr_queries::Options;
+use pitr_reader::{LogSource, Trust};
 use pitr_volume::keys::Kind;
 use pitr_volume::path::VolumePath;
 

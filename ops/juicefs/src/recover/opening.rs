@@ -1,12 +1,13 @@
 //! Finds the volume of a recovery, and opens its log once for all paths.
 
+use pitr_catalog::When;
 use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
-use pitr_foundation::juicefs::range_of;
-use pitr_foundation::time::Point;
-use pitr_operations::past::{Access, PastData};
+use pitr_notation::time::Point;
+use pitr_queries::{Access, PastData};
+use pitr_reader::{KeySelection, LogSource};
 use pitr_restore_worker::restore::Versions;
-use pitr_timeline::{KeySelection, LogSource, When};
+use pitr_tikv::juicefs::range_of;
 
 use super::absent::{self, OtherTimes};
 use super::selection::Mounts;

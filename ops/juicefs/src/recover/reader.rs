@@ -11,14 +11,15 @@ use std::io;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use futures::stream::{self, StreamExt as _};
 use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
-use pitr_foundation::time;
-use pitr_operations::past::staged_view::StagedView;
+use pitr_notation::time;
+use pitr_queries::staged_view::StagedView;
 use pitr_volume::keys::{Kind, ROOT_INODE};
 use pitr_volume::slices::CHUNK_BYTES;
 use pitr_volume::stand_in;

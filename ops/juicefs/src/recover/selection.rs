@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
-use pitr_foundation::time;
+use pitr_notation::time;
 use pitr_volume::keys::Kind;
 use pitr_volume::path::{self, VolumePath};
 use xxhash_rust::xxh3::Xxh3;

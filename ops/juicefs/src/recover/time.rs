@@ -1,10 +1,10 @@
 //! Chooses the point in time of a recovery for which none is given.
 
+use pitr_buckets::storage::quoted;
 use pitr_failure::{Code, Failure, advice};
 use pitr_format::Ts;
-use pitr_foundation::storage::quoted;
-use pitr_foundation::time;
-use pitr_timeline::LogSource;
+use pitr_notation::time;
+use pitr_reader::LogSource;
 use pitr_volume::keys::Kind;
 use pitr_volume::path::VolumePath;
 

@@ -14,9 +14,10 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use pitr_buckets::json;
 use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
-use pitr_foundation::{json, time};
+use pitr_notation::time;
 use pitr_volume::path::VolumePath;
 use serde::{Deserialize, Serialize};
 

@@ -15,16 +15,16 @@ mod paths;
 
 use std::collections::BTreeMap;
 
+use pitr_buckets::storage::quoted;
 use pitr_failure::{Code, Failure, advice, command};
 use pitr_format::Ts;
-use pitr_foundation::cluster::Cluster;
-use pitr_foundation::juicefs;
-use pitr_foundation::plural::counted;
-use pitr_foundation::storage::quoted;
-use pitr_foundation::time;
-use pitr_operations::past::Options;
+use pitr_notation::plural::counted;
+use pitr_notation::time;
+use pitr_queries::Options;
+use pitr_reader::LogSource;
 use pitr_storage::cloud::CloudAccess;
-use pitr_timeline::LogSource;
+use pitr_tikv::cluster::Cluster;
+use pitr_tikv::juicefs;
 use pitr_volume::path::VolumePath;
 use pitr_volume::setting::Setting;
 

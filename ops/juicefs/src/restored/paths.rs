@@ -6,7 +6,7 @@ use bytes::Bytes;
 use pitr_cluster::kv::KvClient;
 use pitr_failure::Failure;
 use pitr_format::Ts;
-use pitr_foundation::juicefs::get;
+use pitr_tikv::juicefs::get;
 use pitr_volume::keys::{self, Attributes, ROOT_INODE};
 use pitr_volume::path::VolumePath;
 

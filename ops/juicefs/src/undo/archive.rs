@@ -5,7 +5,7 @@ use std::mem;
 
 use pitr_failure::Failure;
 use pitr_format::Ts;
-use pitr_operations::past::PastData;
+use pitr_queries::PastData;
 use pitr_volume::keys::{self, Attributes, FileTime, Kind, ROOT_INODE, TRASH_INODE};
 use pitr_volume::path::VolumePath;
 use pitr_volume::slices;

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
-use pitr_operations::past::PastData;
+use pitr_queries::PastData;
 use pitr_volume::keys::Attributes;
 use pitr_volume::path::{self, VolumePath};
 

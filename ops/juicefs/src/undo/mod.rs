@@ -43,12 +43,12 @@ use std::ffi::OsString;
 use std::io;
 use std::path::PathBuf;
 
+use pitr_buckets::storage::quoted;
 use pitr_failure::{Code, Failure, advice, command};
 use pitr_format::Ts;
-use pitr_foundation::storage::quoted;
-use pitr_foundation::time::{self, Point};
-use pitr_operations::past::Options;
-use pitr_timeline::{LogSource, Trust};
+use pitr_notation::time::{self, Point};
+use pitr_queries::Options;
+use pitr_reader::{LogSource, Trust};
 use pitr_volume::path::VolumePath;
 
 pub use self::plan::{Action, Change, Problem};

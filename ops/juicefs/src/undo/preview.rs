@@ -5,8 +5,8 @@ use std::slice;
 
 use pitr_failure::Failure;
 use pitr_format::Ts;
-use pitr_foundation::juicefs::range_of;
-use pitr_timeline::{KeySelection, LogSource};
+use pitr_reader::{KeySelection, LogSource};
+use pitr_tikv::juicefs::range_of;
 use pitr_volume::path::VolumePath;
 
 use super::changes::{Object, Version};

@@ -4,11 +4,12 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::slice;
 
+use pitr_buckets::storage::quoted;
+use pitr_catalog::When;
 use pitr_failure::{Code, Failure, advice, command};
 use pitr_format::Ts;
-use pitr_foundation::storage::quoted;
-use pitr_foundation::time::{self, Point};
-use pitr_timeline::{LogSource, Warning, When};
+use pitr_notation::time::{self, Point};
+use pitr_reader::{LogSource, Warning};
 
 use super::journal::{Target, Undo};
 use super::{Request, rollback};

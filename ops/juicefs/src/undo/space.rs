@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::io;
 
 use pitr_failure::{Code, Failure};
-use pitr_foundation::size;
+use pitr_notation::size;
 use pitr_volume::quota::{Owner, Quota, Usage};
 
 use super::MAX_NAMES;

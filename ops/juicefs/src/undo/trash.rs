@@ -7,11 +7,10 @@
 //! therefore stay in the trash until the plan moves them to their places.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
-use std::fs;
-use std::io;
 use std::sync::Arc;
+use std::{fs, io};
 
-use pitr_foundation::time::utc_second;
+use pitr_notation::time::utc_second;
 use pitr_volume::keys::ROOT_INODE;
 
 use super::changes::{Changes, Object};

@@ -2,8 +2,7 @@
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::{CustomResource, KubeSchema};
-use pitr_foundation::time::parse_duration;
-use pitr_foundation::time::{Schedule, ScheduleError};
+use pitr_notation::time::{Schedule, ScheduleError, parse_duration};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

@@ -1,8 +1,8 @@
 //! Which moments can be restored, as statuses show it.
 
 use pitr_format::Ts;
-use pitr_foundation::time::utc_second;
-use pitr_timeline::recovery_window::RecoveryWindow;
+use pitr_notation::time::utc_second;
+use pitr_recovery_window::RecoveryWindow;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

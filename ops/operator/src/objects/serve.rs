@@ -3,7 +3,7 @@
 //! The configuration is a variable of the container and no ConfigMap. So a change of it replaces the pods, which a change of a ConfigMap does
 //! not, and Kubernetes writes the address of the pod into it.
 
-use pitr_foundation::time::Schedule;
+use pitr_notation::time::Schedule;
 use serde_json::{Value, json};
 
 use super::pod::{Pod, StorageAccess, certificate_paths};

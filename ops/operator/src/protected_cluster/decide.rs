@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use jiff::Timestamp;
-use pitr_foundation::time::Schedule;
+use pitr_notation::time::Schedule;
 use pitr_storage::Location;
 use serde_json::Value;
 

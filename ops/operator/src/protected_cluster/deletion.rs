@@ -9,9 +9,9 @@ use k8s_openapi::api::batch::v1::Job;
 use kube::ResourceExt;
 use kube::runtime::controller::Action;
 use pitr_failure::Failure;
-use pitr_foundation::cluster::Cluster;
-use pitr_operations::log::last_flush;
 use pitr_storage::cloud::CloudAccess;
+use pitr_tasks::log::last_flush;
+use pitr_tikv::cluster::Cluster;
 
 use super::{FINALIZER, connect, decide, read_storage, stop_log};
 use crate::api::{ApiError, KubernetesApi, has_finalizer};

@@ -1,13 +1,13 @@
 //! What a ProtectedCluster depends on, as it was read. [`super::decide`] makes a plan of it.
 
 use jiff::Timestamp;
+use pitr_catalog::states::KeepPolicy;
 use pitr_failure::{Code, Failure};
-use pitr_foundation::cluster::{Cluster, members};
-use pitr_operations::log::status::{self, TaskReport};
-use pitr_operations::preflight::own_log_backup;
-use pitr_operations::status::protection::Protection;
 use pitr_storage::cloud::CloudAccess;
-use pitr_timeline::states::KeepPolicy;
+use pitr_tasks::log::status::{self, TaskReport};
+use pitr_tasks::preflight::own_log_backup;
+use pitr_tasks::status::protection::Protection;
+use pitr_tikv::cluster::{Cluster, members};
 
 use crate::job_state::JobState;
 use crate::kinds::Recoverable;

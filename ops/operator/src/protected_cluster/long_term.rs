@@ -2,8 +2,8 @@
 //!
 //! That command refuses a count below the stored one. Such a count is left out and reported, so that the log is still truncated.
 
-use pitr_timeline::states::policy::parse_zone;
-use pitr_timeline::states::{KeepPolicy, Unit};
+use pitr_catalog::states::policy::parse_zone;
+use pitr_catalog::states::{KeepPolicy, Unit};
 
 use crate::kinds::ProtectedClusterSpec;
 use crate::problem::Problem;

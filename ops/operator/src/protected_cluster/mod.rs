@@ -16,8 +16,8 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::ResourceExt;
 use kube::runtime::controller::Action;
 use pitr_failure::{Code, Failure};
-use pitr_foundation::cluster::Cluster;
-use pitr_operations::log;
+use pitr_tasks::log;
+use pitr_tikv::cluster::Cluster;
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 

@@ -2,8 +2,8 @@
 
 use jiff::Timestamp;
 use pitr_format::Ts;
-use pitr_foundation::time::utc_second;
-use pitr_timeline::recovery_window::RecoveryWindow;
+use pitr_notation::time::utc_second;
+use pitr_recovery_window::RecoveryWindow;
 
 use crate::conditions::{Finding, Truth, conditions_of};
 use crate::kinds::{Recoverable, StorageLocation, StorageLocationStatus};

@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use kube::runtime::controller::Action;
+use pitr_catalog::Timeline;
+use pitr_catalog::archive::{self, Found};
 use pitr_failure::Failure;
+use pitr_recovery_window::ArchiveFacts;
 use pitr_storage::{Location as Place, SharedStorage};
-use pitr_timeline::Timeline;
-use pitr_timeline::archive::{self, Found};
-use pitr_timeline::recovery_window::ArchiveFacts;
 use tokio::time::timeout;
 
 use self::decide::Contents;

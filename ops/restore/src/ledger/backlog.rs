@@ -8,9 +8,9 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use pitr_authority::process::ProcessName;
+use pitr_buckets::json;
 use pitr_cluster::etcd::{EtcdClient, MAX_TXN_OPERATIONS, compare, op};
 use pitr_failure::Failure;
-use pitr_foundation::json;
 
 use super::PREFIX;
 

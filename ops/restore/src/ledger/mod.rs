@@ -18,11 +18,12 @@ mod pd_ledger;
 pub mod progress;
 pub mod shared;
 
+use pitr_buckets::json;
 use pitr_cluster::etcd::op;
 use pitr_cluster::tasks::imports;
 use pitr_failure::{Code, Failure};
-use pitr_foundation::cluster::Cluster;
-use pitr_foundation::{json, time};
+use pitr_notation::time;
+use pitr_tikv::cluster::Cluster;
 use serde::{Deserialize, Serialize};
 
 use super::checks;

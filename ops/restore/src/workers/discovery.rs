@@ -5,7 +5,7 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use pitr_cluster::etcd::{EtcdError, Lease, LeasedKey};
-use pitr_foundation::cluster::Cluster;
+use pitr_tikv::cluster::Cluster;
 use tokio::time::sleep;
 
 const WORKERS: &str = "/tikv-pitr/v1/worker/";

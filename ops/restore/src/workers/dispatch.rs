@@ -2,18 +2,19 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 
 use futures::StreamExt;
 use futures::future::select_all;
 use futures::stream::BoxStream;
 use pitr_archive::scratch::Scratch;
 use pitr_failure::{Code, Failure};
+use pitr_reader::{CheckedState, Writing};
 use pitr_restore_worker::reader::PartitionVisitor;
 use pitr_restore_worker::restore::Partition;
 use pitr_restore_worker::target::{Target, TargetError};
 use pitr_restore_worker::{Progress, RestoreOptions};
-use pitr_timeline::{CheckedState, Writing};
 use tokio::sync::mpsc;
 
 use super::protocol::{self, FromWorker, LEASE_TTL, Start, ToWorker};

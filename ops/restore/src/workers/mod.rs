@@ -22,7 +22,7 @@ mod storage_watchdog;
 use std::fmt;
 
 use parking_lot::Mutex;
-use pitr_foundation::plural::counted;
+use pitr_notation::plural::counted;
 use schemars::JsonSchema;
 use serde::Serialize;
 

@@ -14,7 +14,7 @@ use pitr_cluster::net::{describe, store_channel};
 use pitr_cluster::tls::Security;
 use pitr_failure::chain;
 use pitr_format::digest::ScanDigest;
-use pitr_timeline::CheckedState;
+use pitr_reader::CheckedState;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;

@@ -1,24 +1,25 @@
 //! A worker's part in one restore: the usual engine, with the ledger in PD.
 
-use pitr_timeline::LogSource;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use futures::FutureExt;
 use parking_lot::Mutex;
+use pitr_catalog::{Timeline, When};
 use pitr_cluster::etcd::Lease;
 use pitr_cluster::import::ImportClient;
 use pitr_cluster::stores::StoreChannels;
 use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
-use pitr_foundation::cluster::Cluster;
 use pitr_proto::backup::StorageBackend;
+use pitr_reader::{Begin, CheckedState, KeySelection, LogSource, Policy, Writing};
 use pitr_restore_worker::Env;
 use pitr_restore_worker::restore::Versions;
 use pitr_storage::SharedStorage;
-use pitr_timeline::{Begin, CheckedState, KeySelection, Policy, Timeline, When, Writing};
+use pitr_tikv::cluster::Cluster;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tonic::Streaming;

@@ -5,9 +5,9 @@ use pitr_failure::Failure;
 use pitr_failure::restore::target_error;
 use pitr_format::key_version::KeyVersion;
 use pitr_format::{EncodedRange, Ts};
+use pitr_reader::CheckedState;
 use pitr_restore_worker::sst::SstFile;
 use pitr_restore_worker::target::{Target, TargetError, TargetRegion, VersionInput};
-use pitr_timeline::CheckedState;
 
 use super::writer::{CHUNK_KEYS, Writer, commit_after, start_before};
 use crate::cluster::Import;

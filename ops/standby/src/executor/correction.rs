@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use pitr_failure::{Code, Failure};
 use pitr_format::key_version::KeyVersion;
-use pitr_operations::past::key_join::{KeyJoin, Pages};
+use pitr_queries::key_join::{KeyJoin, Pages};
 use tokio::time::Instant;
 
 use super::writer::{Chunks, Writer, start_before};

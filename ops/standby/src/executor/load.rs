@@ -1,11 +1,12 @@
 //! The first step of a standby, which is an ordinary restore.
 
+use pitr_catalog::{Timeline, When};
 use pitr_failure::{Code, Failure};
 use pitr_format::{Ts, tidb_keys};
-use pitr_foundation::{ranges, time};
-use pitr_operations::past::key_reader::KeyReader;
-use pitr_operations::past::{self, Access};
-use pitr_timeline::{CheckedState, KeySelection, LogSource, Timeline, When};
+use pitr_notation::{ranges, time};
+use pitr_queries::Access;
+use pitr_queries::key_reader::KeyReader;
+use pitr_reader::{CheckedState, KeySelection, LogSource};
 use tokio::time::Instant;
 
 use super::{Executor, finish_pass, position_of};
@@ -107,7 +108,7 @@ async fn refuse_tidb(standby: &Standby, timeline: &Timeline, at: Ts) -> Result<(
         keys: KeySelection::key(&key),
         ..LogSource::at(timeline.clone(), When::at(at))
     };
-    let options = past::Options {
+    let options = pitr_queries::Options {
         temp_dir: standby.temp_dir.clone(),
         cache_bytes: 0,
         access: Access::Scan,

@@ -9,23 +9,23 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pitr_archive::lineage::{self, evidence};
+use pitr_catalog::Timeline;
 use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
-use pitr_foundation::time;
+use pitr_notation::time;
+use pitr_reader::{CheckedState, Writing};
 use pitr_restore_worker::RestoreOptions;
 use pitr_restore_worker::restore::Versions;
 use pitr_restore_worker::target::Target;
-use pitr_timeline::{CheckedState, Timeline, Writing};
 use tokio::time::Instant;
 
 pub(crate) use self::correction::CURSOR_INTERVAL;
 use self::writer::{Writer, commit_after};
 use crate::cluster::LateRequests;
-use crate::compare;
 use crate::plan::{self, Action};
 use crate::seat::Seat;
 use crate::state::{Cause, Compared, Cursor, Position, State, Step, StepKind, Unproven, Volumes};
-use crate::{LoadOptions, Standby, clients};
+use crate::{LoadOptions, Standby, clients, compare};
 
 /// Requests repeat by themselves, and so does the whole step.
 const ATTEMPTS: u32 = 3;

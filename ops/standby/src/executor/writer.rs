@@ -1,12 +1,13 @@
 //! The only way in which a step writes versions: recorded first, through Raft or as files, and read back.
 
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 
 use pitr_archive::scratch::Scratch;
 use pitr_failure::{Code, Failure};
 use pitr_format::key_version::KeyVersion;
 use pitr_format::{Cf, EncodedKey, EncodedRange, Ts};
-use pitr_foundation::ranges;
+use pitr_notation::ranges;
 use pitr_restore_worker::sst::SstWriter;
 use pitr_restore_worker::target::TargetError;
 use tokio::sync::OnceCell;

@@ -1,9 +1,10 @@
 //! Finds the ways to continue when a standby cannot reach the requested point in time.
 
+use pitr_catalog::Timeline;
 use pitr_failure::Failure;
 use pitr_format::Ts;
-use pitr_foundation::time;
-use pitr_timeline::{Begin, Timeline};
+use pitr_notation::time;
+use pitr_reader::Begin;
 
 use super::reach::Obstacle;
 use super::{Promoter, refusal};

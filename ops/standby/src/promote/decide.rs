@@ -3,13 +3,12 @@
 use std::time::Duration;
 
 use pitr_archive::inventory::tail;
+use pitr_catalog::{Timeline, When, base};
 use pitr_failure::{Failure, advice, command};
 use pitr_format::Ts;
-use pitr_foundation::cluster::raw_keys::{self, RawKeys};
-use pitr_foundation::{ranges, time};
-use pitr_timeline::{
-    Begin, KeySelection, LogSource, Policy, Purpose, RequestedTime, Timeline, Warning, When, base,
-};
+use pitr_notation::{ranges, time};
+use pitr_reader::{Begin, KeySelection, LogSource, Policy, Purpose, RequestedTime, Warning};
+use pitr_tikv::cluster::raw_keys::{self, RawKeys};
 use tokio::time::timeout;
 
 use super::reach::Obstacle;

@@ -1,9 +1,10 @@
 //! Brings a standby to an exact point in time.
 
+use pitr_catalog::{Timeline, When};
 use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
 use pitr_format::sorted_part::SortedPartName;
-use pitr_timeline::{Begin, Timeline, When};
+use pitr_reader::Begin;
 
 use super::Promoter;
 use crate::plan::{self, Action, Goal, Next};

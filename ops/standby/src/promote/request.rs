@@ -1,9 +1,10 @@
 //! Resolves the point in time of a promotion once, so that a repeated command means the same time.
 
+use pitr_catalog::Timeline;
 use pitr_failure::{Code, Exit, Failure};
 use pitr_format::Ts;
-use pitr_foundation::time::{self, Point};
-use pitr_timeline::{RequestedTime, Timeline};
+use pitr_notation::time::{self, Point};
+use pitr_reader::RequestedTime;
 
 use super::{Promoter, refusal};
 use crate::follow::{self, resume_or_cancel};

@@ -4,12 +4,12 @@ use std::iter;
 use std::time::Duration;
 
 use futures::TryStreamExt;
+use pitr_catalog::Timeline;
 use pitr_cluster::kv::complement;
 use pitr_failure::{Code, Failure, advice, command};
 use pitr_format::Ts;
-use pitr_foundation::cluster::flush;
-use pitr_foundation::time;
-use pitr_timeline::Timeline;
+use pitr_notation::time;
+use pitr_tikv::cluster::flush;
 use tokio::time::{sleep, timeout};
 
 use super::{PromoteOptions, refusal};

@@ -8,11 +8,11 @@ use std::collections::BTreeMap;
 
 use pitr_archive::PlanError;
 use pitr_archive::lineage::{History, Lineage, evidence};
+use pitr_catalog::Timeline;
 use pitr_failure::restore::plan_failure;
 use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
-use pitr_foundation::ranges::RawRange;
-use pitr_timeline::Timeline;
+use pitr_notation::ranges::RawRange;
 use serde::{Deserialize, Serialize};
 
 pub use self::data::{Cause, Content, Cursor, Data, Doubt, Position, Step, StepKind, Unproven};

@@ -1,7 +1,7 @@
 //! The way from a standby to an ordinary cluster.
 
 use pitr_format::Ts;
-use pitr_timeline::RequestedTime;
+use pitr_reader::RequestedTime;
 use serde::{Deserialize, Serialize};
 
 use super::tso;

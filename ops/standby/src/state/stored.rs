@@ -1,7 +1,7 @@
 //! The stored form of the state, and the reader of its earlier versions.
 
 use pitr_format::Ts;
-use pitr_timeline::RequestedTime;
+use pitr_reader::RequestedTime;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, to_value};
 

@@ -10,11 +10,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use pitr_buckets::json;
 use pitr_cluster::etcd::{EtcdClient, MAX_TXN_OPERATIONS, op};
 use pitr_failure::Failure;
 use pitr_format::EncodedRange;
 use pitr_format::digest::ScanDigest;
-use pitr_foundation::json;
 use pitr_proto::etcdserverpb::RequestOp;
 
 use super::lease::transact;

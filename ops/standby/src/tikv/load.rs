@@ -5,20 +5,21 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use futures::FutureExt;
+use pitr_catalog::{Timeline, When};
 use pitr_cluster::import::ImportClient;
 use pitr_cluster::stores::StoreChannels;
 use pitr_cluster::tasks::imports;
 use pitr_failure::restore::target_error;
 use pitr_failure::{Code, Failure};
 use pitr_format::{EncodedRange, Ts};
-use pitr_foundation::cluster::Cluster;
-use pitr_foundation::juicefs::MetadataUrls;
+use pitr_reader::{LogSource, Purpose};
 use pitr_restore::registration::{RegisteredRestore, Registration};
 use pitr_restore::target::{ClusterTarget, TargetOptions};
 use pitr_restore::{Job, Options, TargetCluster, checks};
 use pitr_restore_worker::sst::SstFile;
 use pitr_restore_worker::target::{Target, TargetError, TargetRegion};
-use pitr_timeline::{LogSource, Purpose, Timeline, When};
+use pitr_tikv::cluster::Cluster;
+use pitr_tikv::juicefs::MetadataUrls;
 
 use super::in_flight::InFlight;
 use crate::cluster::{Import, LoadOptions, Loaded};

@@ -13,10 +13,10 @@ use bytes::Bytes;
 use futures::stream;
 use pitr_failure::Failure;
 use pitr_format::{EncodedRange, Ts};
-use pitr_foundation::cluster::{Cluster, pages, tidb};
-use pitr_foundation::ranges::RawRange;
-use pitr_foundation::time;
+use pitr_notation::ranges::RawRange;
+use pitr_notation::time;
 use pitr_restore::{checks, registration};
+use pitr_tikv::cluster::{Cluster, pages, tidb};
 
 use self::lease::{Holder, PdLease};
 use crate::cluster::{Change, Counters, Health, Lease, Pages, Reader, StandbyCluster};

@@ -3,16 +3,16 @@
 use async_trait::async_trait;
 use futures::future::{LocalBoxFuture, join_all};
 use pitr_archive::Archive;
+use pitr_catalog::lineage::{self, Relation};
 use pitr_cluster::kv::{LockMode, resolve_locks};
 use pitr_cluster::stores::StoreChannels;
 use pitr_coordinator::store_counts::{COUNTERS, Counts, Readings, changes};
 use pitr_failure::Failure;
 use pitr_format::{EncodedRange, Ts};
-use pitr_foundation::cluster::task_state::StateOnStore;
-use pitr_foundation::cluster::{Cluster, flush, members, tidb};
-use pitr_foundation::ranges::RawRange;
-use pitr_operations::preflight::own_log_backup::OwnLogs;
-use pitr_timeline::lineage::{self, Relation};
+use pitr_notation::ranges::RawRange;
+use pitr_tasks::preflight::own_log_backup::OwnLogs;
+use pitr_tikv::cluster::task_state::StateOnStore;
+use pitr_tikv::cluster::{Cluster, flush, members, tidb};
 
 use crate::cluster::{Bypass, SourceCluster};
 

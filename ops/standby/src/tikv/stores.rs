@@ -10,9 +10,9 @@ use pitr_cluster::pd::{Region, RegionListing};
 use pitr_coordinator::own_log::{PROCESS_START, sum_of};
 use pitr_failure::Failure;
 use pitr_format::EncodedRange;
-use pitr_foundation::cluster::{Cluster, pages, reachability};
-use pitr_foundation::size;
+use pitr_notation::size;
 use pitr_proto::metapb::{PeerRole, Store};
+use pitr_tikv::cluster::{Cluster, pages, reachability};
 use tokio::time::timeout;
 
 use crate::cluster::{Counters, Health};

@@ -4,11 +4,12 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use pitr_buckets::storage;
 use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
-use pitr_foundation::plural::counted;
-use pitr_foundation::{storage, time};
-use pitr_operations::past::scan::Found;
+use pitr_notation::plural::counted;
+use pitr_notation::time;
+use pitr_queries::scan::Found;
 use pitr_rows::catalog::{self, Counters};
 use pitr_rows::keys::{Counter, MetaKey};
 

@@ -26,12 +26,12 @@ use std::sync::Arc;
 
 use pitr_failure::{Code, Failure};
 use pitr_format::{Ts, tidb_keys};
-use pitr_foundation::plural::counted;
-use pitr_foundation::time;
-use pitr_operations::past::scan::Found;
-use pitr_operations::past::{Options, PastData};
+use pitr_notation::plural::counted;
+use pitr_notation::time;
+use pitr_queries::scan::Found;
+use pitr_queries::{Options, PastData};
+use pitr_reader::br::TableBackup;
 use pitr_rows::keys::{self, MetaKey};
-use pitr_timeline::br::TableBackup;
 
 use self::generations::Generations;
 pub use self::generations::{Change, Ending, Generation};
@@ -60,7 +60,7 @@ impl Catalog {
     /// Whether a file with rows of these tables must be private: they are decrypted, or may be accounts.
     pub(crate) fn is_confidential(&self, tables: &[Table]) -> bool {
         let is_encrypted = match &self.source {
-            Source::Log(log) => pitr_foundation::storage::is_confidential(log.timeline.storage()),
+            Source::Log(log) => pitr_buckets::storage::is_confidential(log.timeline.storage()),
             Source::Br { archive, .. } => archive.is_confidential(),
         };
         is_encrypted

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use pitr_failure::{Code, Failure};
-use pitr_foundation::time;
+use pitr_notation::time;
 
 use super::Catalog;
 use crate::{Name, Selected, TableVersion};

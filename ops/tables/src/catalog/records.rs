@@ -6,11 +6,11 @@ use std::sync::Arc;
 
 use pitr_failure::Failure;
 use pitr_format::Ts;
-use pitr_operations::past::scan::{VersionSpan, VersionVisitor};
+use pitr_queries::scan::{VersionSpan, VersionVisitor};
+use pitr_reader::tidb::{self, Period};
 use pitr_rows::catalog::{Counters, Database, State, Table};
 use pitr_rows::job::{Job, JobKind, JobState};
 use pitr_rows::keys::MetaKey;
-use pitr_timeline::tidb::{self, Period};
 
 use crate::table::decoding_failure;
 

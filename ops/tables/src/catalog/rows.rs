@@ -2,11 +2,12 @@
 
 use std::collections::BTreeSet;
 
+use pitr_catalog::When;
 use pitr_failure::{Code, Exit, Failure, advice};
 use pitr_format::{Ts, tidb_keys};
-use pitr_foundation::ranges::{self, RawRange};
-use pitr_timeline::br::{self, TableBackup};
-use pitr_timeline::{Begin, CheckedState, KeySelection, LogSource, When};
+use pitr_notation::ranges::{self, RawRange};
+use pitr_reader::br::{self, TableBackup};
+use pitr_reader::{Begin, CheckedState, KeySelection, LogSource};
 
 use super::records::Records;
 use super::{Catalog, Source, describe_flashback, new_ids, read_records, source};

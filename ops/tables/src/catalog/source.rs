@@ -4,15 +4,16 @@ use std::sync::Arc;
 
 use pitr_archive::inventory::Inventory;
 use pitr_archive::verdict::Grade;
+use pitr_catalog::{Timeline, When};
 use pitr_failure::{Code, Exit, Failure};
 use pitr_format::{Ts, tidb_keys};
-use pitr_foundation::ranges::RawRange;
-use pitr_foundation::time::{self, Point};
-use pitr_operations::past::{Access, Options, PastData};
+use pitr_notation::ranges::RawRange;
+use pitr_notation::time::{self, Point};
+use pitr_queries::{Access, Options, PastData};
+use pitr_reader::br::{BrArchive, TableBackup};
+use pitr_reader::{Begin, CheckedState, KeySelection, LogSource, Warning};
 use pitr_restore_worker::restore::Versions;
 use pitr_rows::keys;
-use pitr_timeline::br::{BrArchive, TableBackup};
-use pitr_timeline::{Begin, CheckedState, KeySelection, LogSource, Timeline, Warning, When};
 
 /// An archive, and the end of the period that is read.
 #[derive(Clone)]

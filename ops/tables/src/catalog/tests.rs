@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
-use pitr_operations::past::scan::{VersionSpan, VersionVisitor};
+use pitr_queries::scan::{VersionSpan, VersionVisitor};
 use pitr_rows::catalog::Table;
 use pitr_rows::job::JobKind;
 use pitr_rows::keys::{Counter, MetaKey};

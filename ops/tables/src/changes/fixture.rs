@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use pitr_failure::Failure;
 use pitr_format::Ts;
-use pitr_operations::past::scan::VersionSpan;
+use pitr_queries::scan::VersionSpan;
 use pitr_rows::catalog::{self, Database};
 use pitr_rows::keys::{int_handle, row_key};
 use serde_json::json;

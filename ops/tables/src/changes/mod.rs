@@ -14,14 +14,14 @@ use std::ops::ControlFlow;
 
 use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
-use pitr_foundation::ranges::RawRange;
-use pitr_operations::past::scan::{VersionSpan, VersionVisitor};
-use pitr_operations::past::{Options, PastData};
+use pitr_notation::ranges::RawRange;
+use pitr_queries::scan::{VersionSpan, VersionVisitor};
+use pitr_queries::{Options, PastData};
+use pitr_reader::LogSource;
 use pitr_restore_worker::restore::Versions;
 use pitr_rows::keys::split_row_key;
 use pitr_rows::row::Decoder;
 use pitr_rows::value::Value;
-use pitr_timeline::LogSource;
 
 pub(crate) use self::reach::tables_of;
 pub use self::reach::{RowsByTable, TransactionId, describe_tables};

@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use pitr_failure::Failure;
 use pitr_format::Ts;
-use pitr_foundation::plural::counted;
-use pitr_operations::past::Options;
-use pitr_operations::past::scan::VersionSpan;
+use pitr_notation::plural::counted;
+use pitr_queries::Options;
+use pitr_queries::scan::VersionSpan;
 use pitr_rows::keys::split_row_key;
 
 use super::{Collector, collect, open};

@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 
 use pitr_failure::Failure;
 use pitr_format::Ts;
-use pitr_foundation::ranges::{self, RawRange};
-use pitr_foundation::time;
-use pitr_operations::past::scan::VersionSpan;
-use pitr_operations::past::{Access, Options};
+use pitr_notation::ranges::{self, RawRange};
+use pitr_notation::time;
+use pitr_queries::scan::VersionSpan;
+use pitr_queries::{Access, Options};
+use pitr_reader::KeySelection;
 use pitr_rows::primary_key::{Lookup, PrimaryKey};
-use pitr_timeline::KeySelection;
 
 use super::{Collector, Definitions, Listing, ShownRow, collect, open, ranges_of, source_of};
 use crate::{Catalog, Name};

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use pitr_failure::{Code, Failure};
-use pitr_foundation::ranges::prefix_range;
+use pitr_notation::ranges::prefix_range;
 use rocksdb::{
     BlockBasedIndexType, BlockBasedOptions, Cache, DB, DBCompressionType, IteratorMode, Options,
     ReadOptions, WriteOptions,

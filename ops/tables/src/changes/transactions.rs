@@ -6,8 +6,8 @@ use std::mem;
 
 use pitr_failure::Failure;
 use pitr_format::Ts;
-use pitr_operations::past::Options;
-use pitr_operations::past::scan::VersionSpan;
+use pitr_queries::Options;
+use pitr_queries::scan::VersionSpan;
 
 use super::spill::{Spill, pack, unpack};
 use super::{

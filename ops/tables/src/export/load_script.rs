@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use pitr_foundation::storage::quoted;
+use pitr_buckets::storage::quoted;
 use pitr_rows::catalog::{Column, Database};
 use pitr_rows::sql::identifier;
 

@@ -16,11 +16,11 @@ use std::sync::Arc;
 
 use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
-use pitr_foundation::plural::counted;
-use pitr_foundation::time;
+use pitr_notation::plural::counted;
+use pitr_notation::time;
+use pitr_reader::CheckedState;
 use pitr_restore_worker::Progress;
 use pitr_rows::csv::Dialect;
-use pitr_timeline::CheckedState;
 
 use self::data_file::{DataFile, Layout};
 use self::file_names::FileNames;

@@ -3,15 +3,16 @@
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 use pitr_failure::{Code, Failure};
+use pitr_reader::{CheckedState, Writing};
 use pitr_restore_worker::Progress;
 use pitr_restore_worker::reader::PartitionReader;
 use pitr_rows::keys::split_row_key;
-use pitr_timeline::{CheckedState, Writing};
 
 use super::data_file::{DataFile, Layout, Writer};
 

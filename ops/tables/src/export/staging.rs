@@ -8,8 +8,8 @@ use std::fs::{self, File, TryLockError};
 use std::io::{self, ErrorKind, Write};
 use std::path::{Path, PathBuf};
 
+use pitr_buckets::storage::private_files;
 use pitr_failure::{Code, Failure};
-use pitr_foundation::storage::private_files;
 
 const FOLDER: &str = ".tikv-pitr-export";
 /// The names that are being published, one per line. A running export holds its lock.

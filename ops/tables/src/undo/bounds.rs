@@ -1,7 +1,7 @@
 //! Finds the transactions that the bounds of a period just miss, as they do when they are copied from two lines of `tables history`.
 
 use pitr_format::Ts;
-use pitr_foundation::time;
+use pitr_notation::time;
 
 use super::Selection;
 

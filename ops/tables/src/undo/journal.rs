@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
-use pitr_operations::past::scan::VersionSpan;
+use pitr_queries::scan::VersionSpan;
 use pitr_rows::keys::split_row_key;
 use prost::Message;
 use xxhash_rust::xxh3::xxh3_128;

@@ -40,9 +40,9 @@ use std::path::PathBuf;
 
 use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
-use pitr_foundation::plural::counted;
-use pitr_foundation::time;
-use pitr_operations::past::Options;
+use pitr_notation::plural::counted;
+use pitr_notation::time;
+use pitr_queries::Options;
 
 pub use self::conflicts::{Conflict, path_beside as conflicts_path};
 use self::journal::Journal;

@@ -7,18 +7,17 @@ use std::collections::{BTreeMap, HashMap};
 
 use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
-use pitr_foundation::plural::counted;
+use pitr_notation::plural::counted;
 use pitr_rows::value::Value;
 use prost::Message;
 
-use super::Counts;
 use super::edit::{Change, Decision, Edit, Values};
 use super::journal::{Journal, Outcome, Requirement};
-use super::moves;
 use super::script::Script;
 use super::statements::Statement;
 use super::target::{Target, digest};
 use super::unique_keys::UniqueKeys;
+use super::{Counts, moves};
 use crate::Name;
 
 /// The rows that may wait for each other in memory.

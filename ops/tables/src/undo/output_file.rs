@@ -4,8 +4,8 @@ use std::fs::{self, File};
 use std::io::{self, BufWriter, ErrorKind, Read, Write};
 use std::path::{Path, PathBuf};
 
+use pitr_buckets::storage::private_files;
 use pitr_failure::{Code, Failure};
-use pitr_foundation::storage::private_files;
 
 /// See the module.
 pub(super) struct OutputFile {

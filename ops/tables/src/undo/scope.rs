@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
-use pitr_foundation::time;
-use pitr_operations::past::Options;
+use pitr_notation::time;
+use pitr_queries::Options;
 use pitr_rows::catalog::{self, Column};
 
 use super::Request;

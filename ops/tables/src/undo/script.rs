@@ -8,7 +8,7 @@ use std::path::Path;
 
 use pitr_failure::Failure;
 use pitr_format::Ts;
-use pitr_foundation::time;
+use pitr_notation::time;
 use pitr_rows::sql;
 use pitr_rows::value::Value;
 

@@ -2,20 +2,21 @@
 //! read by the HTTP server; nothing but the reporting decides anything by reading it.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use pitr_coordinator::leadership::PauseCause;
 use pitr_format::Ts;
-use pitr_foundation::cluster::members;
-use pitr_foundation::cluster::pause_key::Pause;
-use pitr_foundation::cluster::task_state::TaskState;
-use pitr_foundation::time::Shown;
-use pitr_operations::log::long_term::LongTermStatus;
-use pitr_operations::log::reason::Reason;
-use pitr_operations::status::health::{self, Severity, TaskFacts};
-use pitr_operations::status::sidecar_status::{SidecarStatus, TaskStatus};
+use pitr_notation::time::Shown;
+use pitr_tasks::log::long_term::LongTermStatus;
+use pitr_tasks::log::reason::Reason;
+use pitr_tasks::status::health::{self, Severity, TaskFacts};
+use pitr_tasks::status::sidecar_status::{SidecarStatus, TaskStatus};
+use pitr_tikv::cluster::members;
+use pitr_tikv::cluster::pause_key::Pause;
+use pitr_tikv::cluster::task_state::TaskState;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -336,10 +337,9 @@ impl Board {
 
 #[cfg(test)]
 mod tests {
-    use pitr_foundation::cluster::task_state::HeldBy;
-    use pitr_operations::status::sidecar_status::RegionStatus;
-
-    use pitr_foundation::time;
+    use pitr_notation::time;
+    use pitr_tasks::status::sidecar_status::RegionStatus;
+    use pitr_tikv::cluster::task_state::HeldBy;
 
     use super::*;
 

@@ -1,12 +1,12 @@
-//! The [health](pitr_operations::status::health) of the tasks as metrics.
+//! The [health](pitr_tasks::status::health) of the tasks as metrics.
 
 use std::time::Duration;
 
-use pitr_foundation::cluster::task_state::TaskState;
-use pitr_foundation::time::Shown;
-use pitr_operations::log::job_reports::JobStatus;
-use pitr_operations::status::health::{self, Cause, TaskFacts};
-use pitr_operations::status::sidecar_status::{SidecarStatus, TaskStatus};
+use pitr_notation::time::Shown;
+use pitr_tasks::log::job_reports::JobStatus;
+use pitr_tasks::status::health::{self, Cause, TaskFacts};
+use pitr_tasks::status::sidecar_status::{SidecarStatus, TaskStatus};
+use pitr_tikv::cluster::task_state::TaskState;
 use prometheus::{IntGaugeVec, Registry};
 
 use super::long_term_metrics::LongTermMetrics;

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use parking_lot::Mutex;
-use pitr_foundation::cluster::task_state::TaskState;
-use pitr_operations::status::sidecar_status::SidecarStatus;
+use pitr_tasks::status::sidecar_status::SidecarStatus;
+use pitr_tikv::cluster::task_state::TaskState;
 
 /// Samples that are kept of a task: six hours at [`super::http`]'s pace.
 const KEPT: usize = 720;

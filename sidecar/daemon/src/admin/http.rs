@@ -7,24 +7,23 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::Json;
-use axum::Router;
 use axum::extract::State;
 use axum::http::{StatusCode, Uri, header};
 use axum::response::{Html, IntoResponse, Response};
 use axum::routing::get;
+use axum::{Json, Router};
 use futures::stream::{StreamExt, iter};
 use pitr_capture::BackgroundTask;
 use pitr_cluster::tls::Security;
-use pitr_foundation::cluster::pages;
-use pitr_foundation::time;
-use pitr_operations::status::sidecar_status::{CertificateStatus, SidecarStatus};
+use pitr_notation::time;
+use pitr_tasks::status::sidecar_status::{CertificateStatus, SidecarStatus};
+use pitr_tikv::cluster::pages;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep};
 
 use super::history::History;
-use super::page::Overview;
-use super::{Board, Metrics, log_level, page, recent_log};
+use super::page::{self, Overview};
+use super::{Board, Metrics, log_level, recent_log};
 use crate::advice::KnownArguments;
 use crate::config::Config;
 use crate::config::effective::{self, Setting};
@@ -246,11 +245,11 @@ async fn set_level(level: String) -> (StatusCode, String) {
 
 #[cfg(test)]
 mod tests {
+    use pitr_tikv::cluster::task_state::TaskState;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::TcpStream;
 
     use super::*;
-    use pitr_foundation::cluster::task_state::TaskState;
 
     async fn fetch(addr: SocketAddr, path: &str) -> String {
         let mut stream = TcpStream::connect(addr).await.unwrap();

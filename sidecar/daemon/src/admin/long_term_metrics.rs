@@ -1,6 +1,6 @@
 //! The metrics of the long-term states. Only the process that runs the jobs of a task has series for it.
 
-use pitr_operations::status::sidecar_status::SidecarStatus;
+use pitr_tasks::status::sidecar_status::SidecarStatus;
 use prometheus::{IntGaugeVec, Registry};
 
 use super::registration::gauges;
@@ -69,10 +69,10 @@ impl LongTermMetrics {
 
 #[cfg(test)]
 mod tests {
-    use pitr_foundation::cluster::task_state::TaskState;
-    use pitr_foundation::time;
-    use pitr_operations::status::sidecar_status::TaskStatus;
-    use pitr_timeline::states::{StateReport, StatesReport};
+    use pitr_catalog::states::{StateReport, StatesReport};
+    use pitr_notation::time;
+    use pitr_tasks::status::sidecar_status::TaskStatus;
+    use pitr_tikv::cluster::task_state::TaskState;
 
     use super::*;
 

@@ -2,24 +2,24 @@
 //! to the sidecar itself. Counters carry no `_total`, as in TiKV's log backup
 //! (tikv/tikv `components/backup-stream/src/metrics.rs`).
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use pitr_archive::sorted::SortedReport;
+use pitr_authority::history::FORK_CODE;
 use pitr_cluster::cdc::EndKind;
 use pitr_cluster::tls::Security;
 use pitr_coordinator::CoordinatorStatus;
 use pitr_format::Ts;
+use pitr_recovery_window::ArchiveFacts;
+use pitr_recovery_window::last_runs::LastRun;
+use pitr_tasks::log::status::GAP_CODE;
+use pitr_tasks::status::sidecar_status::SidecarStatus;
+use pitr_tikv::cluster::members::StoreStatus;
 use prometheus::core::Collector as _;
 use prometheus::{IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Registry, TextEncoder};
-
-use pitr_archive::sorted::SortedReport;
-use pitr_authority::history::FORK_CODE;
-use pitr_foundation::cluster::members::StoreStatus;
-use pitr_operations::log::status::GAP_CODE;
-use pitr_operations::status::sidecar_status::SidecarStatus;
-use pitr_timeline::last_runs::LastRun;
-use pitr_timeline::recovery_window::ArchiveFacts;
 
 use super::copy_metrics::CopyMetrics;
 use super::health_metrics::HealthMetrics;

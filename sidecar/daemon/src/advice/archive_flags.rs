@@ -1,8 +1,8 @@
 //! The flags with which a command opens an archive. None of them contains a secret.
 
+use pitr_buckets::StorageUrl;
+use pitr_buckets::storage::quoted;
 use pitr_format::redact::is_public_option;
-use pitr_foundation::StorageUrl;
-use pitr_foundation::storage::quoted;
 use pitr_proto::backup::storage_backend::Backend;
 use pitr_proto::backup::stream_backup_task_security_config::Encryption;
 use pitr_proto::backup::{StorageBackend, StreamBackupTaskInfo};

@@ -4,10 +4,10 @@ mod archive_flags;
 #[cfg(test)]
 mod tests;
 
+use pitr_buckets::StorageUrl;
+use pitr_buckets::storage::quoted;
 use pitr_cluster::tasks::Task;
 use pitr_failure::{Advice, Argument, NextCommand};
-use pitr_foundation::StorageUrl;
-use pitr_foundation::storage::quoted;
 
 use crate::config::{Config, SecurityConfig};
 use archive_flags::{ArchiveFlags, key_flags};

@@ -1,7 +1,7 @@
 //! `[copy]`.
 
-use pitr_foundation::storage::is_inside;
-use pitr_operations::retention::period::MIN_PERIOD;
+use pitr_buckets::storage::is_inside;
+use pitr_retention::period::MIN_PERIOD;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

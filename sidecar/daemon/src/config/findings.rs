@@ -4,14 +4,13 @@ use std::path::Path;
 
 use pitr_cluster::tls::{Security, Standing};
 use pitr_failure::Failure;
-use pitr_foundation::Source;
-use pitr_foundation::time::{self, DurationScale, Schedule};
-use pitr_operations::preflight::report::{Report, Verdict};
+use pitr_notation::time::{self, DurationScale, Schedule};
+use pitr_tasks::preflight::report::{Report, Verdict};
+use pitr_tikv::Source;
 use rustix::fs::statvfs;
 
 use super::effective::{self, Source as Origin};
-use super::{ByteSize, Config, KEYS, keys};
-use super::{Interval, Span};
+use super::{ByteSize, Config, Interval, KEYS, Span, keys};
 
 /// Keys that only the sidecar of a store uses.
 const SIDECAR_KEYS: &[&str] = &[

@@ -214,7 +214,7 @@ impl TryFrom<String> for Span {
     type Error = String;
 
     fn try_from(text: String) -> Result<Self, String> {
-        pitr_foundation::time::parse_duration(&text)
+        pitr_notation::time::parse_duration(&text)
             .map(Span)
             .map_err(|error| {
                 format!("`{text}` is not a duration ({error}): write for example `3m`")

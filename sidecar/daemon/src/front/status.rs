@@ -20,7 +20,7 @@ use hyper_util::client::legacy::Client;
 use hyper_util::rt::TokioExecutor;
 use pitr_cluster::tls::{Connector, Security};
 use pitr_failure::chain;
-use pitr_operations::preflight::own_log_backup::BY_SIDECAR;
+use pitr_tasks::preflight::own_log_backup::BY_SIDECAR;
 
 use super::exposition;
 use crate::admin::Metrics;

@@ -5,13 +5,13 @@
 //! it restored, but only when it has ended, and only if one log runs. Readers join both notes to one gap
 //! ([`PastLog`](pitr_archive::coverage::PastLog)).
 
+use pitr_catalog::ingest_notes;
 use pitr_cluster::tasks::Task;
 use pitr_cluster::tasks::import_events::Import;
 use pitr_failure::Failure;
 use pitr_format::ingested::Ingested;
 use pitr_format::{EncodedRange, Ts, tidb_keys};
 use pitr_storage::SharedStorage;
-use pitr_timeline::ingest_notes;
 
 /// Returns whether a log of these ranges has keys that these tools write.
 pub fn is_affected(logged: &[EncodedRange]) -> bool {

@@ -7,8 +7,8 @@ use std::time::Duration;
 use futures::future::try_join_all;
 use pitr_capture::OpenStorage;
 use pitr_failure::Failure;
-use pitr_foundation::cluster::Cluster;
-use pitr_operations::log::flush;
+use pitr_tasks::log::flush;
+use pitr_tikv::cluster::Cluster;
 use tokio::sync::watch;
 use tokio::time::timeout;
 

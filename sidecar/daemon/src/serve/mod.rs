@@ -32,26 +32,24 @@ mod task_credentials;
 
 use std::sync::Arc;
 
-use self::stop::stopped;
 use pitr_authority::claim::Periods;
-use pitr_capture::OpenStorage;
 use pitr_capture::log_backup::ServiceState;
-use pitr_capture::{Clients, Context, supervisor};
+use pitr_capture::{Clients, Context, OpenStorage, supervisor};
 use pitr_cluster::tls::Security;
 use pitr_failure::Failure;
-use pitr_foundation::Source;
+use pitr_tikv::Source;
 use tokio::sync::watch;
 
+use self::stop::stopped;
 use crate::config::Config;
 use crate::storage;
 use capture::{Capture, RegionMoves, Settings};
 use coordination::Coordination;
 use coordination::archive_claims::ArchiveClaims;
 use jobs::JobRunner;
-use reporting::Reports;
 use reporting::recovery_windows::RecoveryWindows;
 use reporting::task_reporter::TaskReporter;
-use reporting::{cluster_watch, temp_disk};
+use reporting::{Reports, cluster_watch, temp_disk};
 use restore_service::RestoreService;
 use startup::{ConnectedStore, listeners, startup_check};
 

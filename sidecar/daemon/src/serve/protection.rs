@@ -4,17 +4,17 @@
 use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
+use pitr_catalog::archive::{self, Found};
 use pitr_cluster::tasks::Task;
 use pitr_cluster::tls::Security;
 use pitr_encryption::{KeyError, Keys, rotation};
 use pitr_failure::{Code, Failure, NextCommand, advice};
 use pitr_format::Ts;
-use pitr_foundation::cluster::Cluster;
-use pitr_foundation::ranges::{self, RawRange};
-use pitr_foundation::time;
-use pitr_operations::log::notes::Note;
-use pitr_operations::log::start::{self, Request, Started};
-use pitr_timeline::archive::{self, Found};
+use pitr_notation::ranges::{self, RawRange};
+use pitr_notation::time;
+use pitr_tasks::log::notes::Note;
+use pitr_tasks::log::start::{self, Request, Started};
+use pitr_tikv::cluster::Cluster;
 
 use super::reporting::Reports;
 use super::startup::startup_retry::{StepError, retry_step};

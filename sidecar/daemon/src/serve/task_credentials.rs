@@ -10,12 +10,12 @@ use pitr_cluster::backoff::Backoff;
 use pitr_cluster::tasks::{Task, TaskEvent};
 use pitr_failure::{Code, Failure, advice};
 use pitr_format::Ts;
-use pitr_foundation::cluster::Cluster;
-use pitr_operations::log::already_running;
-use pitr_operations::log::new_credentials::{self, Renewal};
-use pitr_operations::log::reason::Reason;
-use pitr_operations::log::start::Request;
 use pitr_proto::backup::StorageBackend;
+use pitr_tasks::log::already_running;
+use pitr_tasks::log::new_credentials::{self, Renewal};
+use pitr_tasks::log::reason::Reason;
+use pitr_tasks::log::start::Request;
+use pitr_tikv::cluster::Cluster;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::protection::configured_log;

@@ -6,7 +6,7 @@ use std::fmt;
 use pitr_archive::Env;
 use pitr_archive::inspect::{self, Contents};
 use pitr_failure::Failure;
-use pitr_foundation::time;
+use pitr_notation::time;
 use schemars::JsonSchema;
 use serde::Serialize;
 

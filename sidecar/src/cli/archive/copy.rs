@@ -6,14 +6,14 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use indicatif::ProgressBar;
+use pitr_buckets::StorageUrl;
 use pitr_copy::{Copier, CopyReport, Options, Progress, Schedule};
 use pitr_daemon::admin::copy_metrics::CopyMetrics;
 use pitr_daemon::config::RETENTION_RULE;
 use pitr_daemon::storage;
 use pitr_failure::{Exit, Failure};
-use pitr_foundation::StorageUrl;
-use pitr_operations::retention::period::MIN_PERIOD;
-use pitr_operations::status::copies::CopyRecord;
+use pitr_retention::period::MIN_PERIOD;
+use pitr_tasks::status::copies::CopyRecord;
 use prometheus::Registry;
 
 use crate::cli::args::{OutputArgs, StorageArgs, duration_from, interval};
@@ -92,7 +92,7 @@ impl LimitArgs {
 fn retention(text: &str) -> Result<Duration, String> {
     duration_from(
         text,
-        pitr_foundation::time::DurationScale::Long,
+        pitr_notation::time::DurationScale::Long,
         MIN_PERIOD,
         RETENTION_RULE,
     )

@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use pitr_archive::inspect::{self, Keys, Wanted};
 use pitr_archive::{Archive, Env};
+use pitr_catalog::{When, archive};
 use pitr_failure::{Code, Failure, advice, command};
 use pitr_format::Ts;
-use pitr_foundation::time::{self, Point};
 use pitr_juicefs::bursts::{Earlier, Start};
 use pitr_juicefs::folder_deletions::FolderDeletions;
-use pitr_timeline::{When, archive};
+use pitr_notation::time::{self, Point};
 
 use super::super::args::{OutputArgs, StorageArgs};
 use super::super::{Outcome, output, progress};

@@ -8,7 +8,7 @@ use pitr_archive::plan::Slice;
 use pitr_format::backup_meta::LogBackupMeta;
 use pitr_format::object_name::MetaName;
 use pitr_format::start_probe::StartProbe;
-use pitr_foundation::time;
+use pitr_notation::time;
 use schemars::JsonSchema;
 use serde::Serialize;
 

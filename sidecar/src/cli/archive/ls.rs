@@ -3,7 +3,7 @@
 
 use pitr_archive::inspect::{self, Name};
 use pitr_failure::Exit;
-use pitr_foundation::time;
+use pitr_notation::time;
 use pitr_storage::ObjectInfo;
 use schemars::JsonSchema;
 use serde::Serialize;

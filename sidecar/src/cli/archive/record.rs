@@ -5,7 +5,7 @@ use std::fmt;
 use pitr_archive::inspect::{self, Op};
 use pitr_format::Ts;
 use pitr_format::write_cf::{WriteType, WriteView};
-use pitr_foundation::time;
+use pitr_notation::time;
 use schemars::JsonSchema;
 use serde::Serialize;
 

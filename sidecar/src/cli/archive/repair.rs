@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
+use pitr_buckets::StorageUrl;
 use pitr_copy::Progress;
 use pitr_copy::repair::{self, RepairReport, Request};
 use pitr_daemon::storage;
 use pitr_failure::Exit;
-use pitr_foundation::StorageUrl;
 
 use super::copy::{LimitArgs, draw_on};
 use crate::cli::args::{OutputArgs, StorageArgs};

@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use pitr_archive::Env;
 use pitr_archive::inspect::{self, Amount, Objects, Totals};
 use pitr_archive::open::ArchiveInfo;
+use pitr_catalog::Timeline;
 use pitr_failure::{Code, Failure, advice, command};
 use pitr_format::Ts;
-use pitr_foundation::time;
-use pitr_timeline::Timeline;
-use pitr_timeline::recovery_window::ArchiveFacts;
+use pitr_notation::time;
+use pitr_recovery_window::ArchiveFacts;
 use schemars::JsonSchema;
 use serde::Serialize;
 

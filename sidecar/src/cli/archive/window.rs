@@ -1,11 +1,11 @@
 //! `--since` and `--until` of the `archive` verbs: a span of timestamps, both ends included.
 
 use pitr_archive::inspect::Span;
+use pitr_catalog::archive;
 use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
-use pitr_foundation::time::{self, Point};
+use pitr_notation::time::{self, Point};
 use pitr_storage::SharedStorage;
-use pitr_timeline::archive;
 
 use super::super::args::point_in;
 

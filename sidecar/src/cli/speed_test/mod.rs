@@ -10,8 +10,8 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use pitr_buckets::StorageUrl;
 use pitr_failure::{Code, Exit, Failure};
-use pitr_foundation::StorageUrl;
 use pitr_storage::{Location, SharedStorage};
 use schemars::JsonSchema;
 use serde::Serialize;

@@ -4,12 +4,12 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use pitr_archive::Archive;
+use pitr_catalog::base;
 use pitr_daemon::admin::standby_metrics;
 use pitr_failure::{Exit, Failure};
 use pitr_restore::store_access::StoreAccess;
 use pitr_standby::status::StandbyStatus;
 use pitr_standby::{FollowOptions, LoadOptions};
-use pitr_timeline::base;
 
 use super::WriterArgs;
 use crate::cli::args::{OutputArgs, StorageArgs, interval};

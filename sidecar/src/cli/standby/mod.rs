@@ -6,10 +6,10 @@ mod status;
 
 use std::sync::Arc;
 
+use pitr_buckets::StorageUrl;
 use pitr_daemon::config::ByteSize;
 use pitr_daemon::storage;
 use pitr_failure::Failure;
-use pitr_foundation::StorageUrl;
 use pitr_restore_worker::sst::Tables;
 use pitr_standby::{INGEST_BYTES, Source, Standby};
 

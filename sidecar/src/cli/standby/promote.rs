@@ -4,17 +4,18 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use pitr_buckets::StorageUrl;
+use pitr_buckets::storage::quoted;
+use pitr_catalog::rounded;
+use pitr_catalog::states::names::is_name;
 use pitr_cluster::net::pd_address;
 use pitr_daemon::config::SecurityConfig;
 use pitr_failure::{Exit, Failure};
-use pitr_foundation::cluster::Cluster;
-use pitr_foundation::storage::quoted;
-use pitr_foundation::{StorageUrl, time};
+use pitr_notation::time;
 use pitr_standby::cluster::SourceCluster;
 use pitr_standby::state::State;
 use pitr_standby::{PromoteOptions, Promoted};
-use pitr_timeline::rounded;
-use pitr_timeline::states::names::is_name;
+use pitr_tikv::cluster::Cluster;
 
 use super::WriterArgs;
 use crate::cli::args::{OutputArgs, optional_point, point_at};
@@ -139,7 +140,7 @@ pub(super) async fn run(args: Args) -> Outcome {
         "\nthis command cannot stop clients of the old cluster: make sure that none is left before you use this one",
     );
     if !promoted.volumes.is_empty() {
-        output::say(pitr_foundation::juicefs::EMPTY_CACHES);
+        output::say(pitr_tikv::juicefs::EMPTY_CACHES);
     }
     for volume in promoted.volumes.iter().filter(|_| !args.keep_counters) {
         let volume = quoted(volume);

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use pitr_failure::{Exit, advice, command};
-use pitr_foundation::time;
+use pitr_notation::time;
 use pitr_standby::state::{Role, State};
 use pitr_standby::status::{MAX_LAG, StandbyStatus};
 

@@ -1,10 +1,10 @@
 //! What `status --verbose` adds: every store and every process.
 
-use pitr_foundation::cluster::members::StoreStatus;
-use pitr_foundation::cluster::task_state::StateOnStore;
-use pitr_operations::log::status::TaskReport;
-use pitr_operations::status::sidecar_status::{SidecarStatus, TaskStatus};
-use pitr_operations::status::{Report, SidecarReport};
+use pitr_tasks::log::status::TaskReport;
+use pitr_tasks::status::sidecar_status::{SidecarStatus, TaskStatus};
+use pitr_tasks::status::{Report, SidecarReport};
+use pitr_tikv::cluster::members::StoreStatus;
+use pitr_tikv::cluster::task_state::StateOnStore;
 
 use crate::cli::{log_status, output};
 

@@ -6,12 +6,12 @@ mod summary;
 
 use std::time::Duration;
 
+use pitr_buckets::StorageUrl;
+use pitr_buckets::storage_url::environment_with;
 use pitr_daemon::storage::copy_environment;
 use pitr_failure::{Advice, Exit, Failure};
-use pitr_foundation::StorageUrl;
-use pitr_foundation::storage_url::environment_with;
-use pitr_operations::status::health::LAG_LIMIT;
-use pitr_operations::status::{self, Report, Request, WithoutPd, copies, screen};
+use pitr_tasks::status::health::LAG_LIMIT;
+use pitr_tasks::status::{self, Report, Request, WithoutPd, copies, screen};
 use schemars::JsonSchema;
 use serde::Serialize;
 

@@ -2,15 +2,15 @@
 
 use std::time::Duration;
 
-use pitr_foundation::cluster::task_state;
-use pitr_operations::log::job_reports::JobSettings;
-use pitr_operations::log::long_term;
-use pitr_operations::log::status::TaskReport;
-use pitr_operations::status::Report;
-use pitr_operations::status::health::{self, TaskFacts};
-use pitr_operations::status::screen::count_states;
-use pitr_timeline::daily_work::SnapshotInterval;
-use pitr_timeline::states::StatesReport;
+use pitr_catalog::states::StatesReport;
+use pitr_recovery_window::daily_work::SnapshotInterval;
+use pitr_tasks::log::job_reports::JobSettings;
+use pitr_tasks::log::long_term;
+use pitr_tasks::log::status::TaskReport;
+use pitr_tasks::status::Report;
+use pitr_tasks::status::health::{self, TaskFacts};
+use pitr_tasks::status::screen::count_states;
+use pitr_tikv::cluster::task_state;
 
 use crate::cli::{estimate, output};
 

@@ -2,10 +2,10 @@
 
 use std::fmt;
 
+use pitr_catalog::{When, doubts};
 use pitr_failure::{Advice, Exit, Failure};
-use pitr_foundation::time::Point;
+use pitr_notation::time::Point;
 use pitr_tables::{Catalog, Since, Source};
-use pitr_timeline::{When, doubts};
 use schemars::JsonSchema;
 use serde::Serialize;
 

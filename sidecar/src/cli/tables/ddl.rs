@@ -3,17 +3,17 @@
 use std::fmt;
 
 use pitr_format::Ts;
-use pitr_foundation::time;
+use pitr_notation::time;
 use pitr_tables::Name;
 use pitr_tables::catalog::DdlJob;
 use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::args::{Interval, Judged, STATEMENTS_PER_READ, catalog_in, finish, one_line};
+use crate::cli::Outcome;
 use crate::cli::args::OutputArgs;
-use crate::cli::output::Lines;
+use crate::cli::output::{self, Lines};
 use crate::cli::past_args::PastArgs;
-use crate::cli::{Outcome, output};
 
 const EXAMPLES: &str = "\
 Examples:

@@ -5,8 +5,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use indicatif::ProgressBar;
-use pitr_foundation::plural::counted;
-use pitr_foundation::{storage, time};
+use pitr_buckets::storage;
+use pitr_notation::plural::counted;
+use pitr_notation::time;
 use pitr_restore_worker::Progress;
 use pitr_tables::export::{self, ExportedTable, Request};
 use pitr_tables::{Name, Zone};
@@ -15,10 +16,10 @@ use serde::Serialize;
 
 use super::args::{catalog_at, finish, one_line, warn};
 use crate::cli::args::OutputArgs;
-use crate::cli::output::Lines;
+use crate::cli::output::{self, Lines};
 use crate::cli::past_args::PastArgs;
 use crate::cli::present_args::PresentArgs;
-use crate::cli::{Outcome, output, progress};
+use crate::cli::{Outcome, progress};
 
 const EXAMPLES: &str = "\
 Examples:

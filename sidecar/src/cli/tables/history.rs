@@ -3,17 +3,17 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use pitr_foundation::time;
+use pitr_notation::time;
 use pitr_tables::changes::{self, Listing, ShownRow, describe_tables};
 use pitr_tables::{Catalog, Name};
 use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::args::{Interval, Judged, catalog_in, finish, one_line, warn};
+use crate::cli::Outcome;
 use crate::cli::args::OutputArgs;
-use crate::cli::output::Lines;
+use crate::cli::output::{self, Lines};
 use crate::cli::past_args::PastArgs;
-use crate::cli::{Outcome, output};
 
 const EXAMPLES: &str = "\
 Examples:

@@ -2,8 +2,8 @@
 
 use std::fmt;
 
-use pitr_foundation::storage::quoted;
-use pitr_foundation::time;
+use pitr_buckets::storage::quoted;
+use pitr_notation::time;
 use pitr_tables::Name;
 use pitr_tables::catalog::{Change, DdlJob, Generation, Kind};
 use schemars::JsonSchema;
@@ -12,10 +12,10 @@ use serde::Serialize;
 use super::args::{
     Interval, Judged, STATEMENTS_PER_READ, catalog_at, catalog_in, finish, one_line,
 };
+use crate::cli::Outcome;
 use crate::cli::args::OutputArgs;
-use crate::cli::output::Lines;
+use crate::cli::output::{self, Lines};
 use crate::cli::past_args::PastArgs;
-use crate::cli::{Outcome, output};
 
 const EXAMPLES: &str = "\
 Examples:

@@ -4,8 +4,8 @@ use std::fmt;
 use std::path::PathBuf;
 
 use pitr_format::Ts;
-use pitr_foundation::plural::counted;
-use pitr_foundation::time::{self, Point};
+use pitr_notation::plural::counted;
+use pitr_notation::time::{self, Point};
 use pitr_tables::undo::{self, Commit, Request, Scope, Selection};
 use pitr_tables::{Name, Since, Zone};
 use schemars::JsonSchema;

@@ -6,13 +6,13 @@ use std::path::PathBuf;
 
 use pitr_archive::verdict::Cause;
 use pitr_archive::verdict::Grade::{self, Inexact, Refused, Unproven};
+use pitr_catalog::ingest_notes;
+use pitr_catalog::states::store;
 use pitr_format::catalog::{CopyState, UnloggedChange, UnloggedKind};
 use pitr_format::finding::{Finding, FindingKind};
 use pitr_format::ingested::Ingested;
 use pitr_format::object_name::{MetaName, oldest_change};
 use pitr_format::{Ts, checkpoint_ts};
-use pitr_timeline::ingest_notes;
-use pitr_timeline::states::store;
 
 use super::hazards::{record, remove_chains};
 use super::scene::{Scene, block_on, open};

@@ -4,15 +4,15 @@ use std::sync::Arc;
 
 use pitr_archive::verdict::Grade::{self, Exact, Inexact, Refused, Unproven};
 use pitr_archive::verify::{VerifyOptions, verify};
+use pitr_catalog::Timeline;
 use pitr_format::Ts;
 use pitr_operator::protected_cluster::facts::ClusterFacts;
 use pitr_operator::storage_location::decide;
+use pitr_recovery_window::ArchiveFacts;
 use pitr_restore_worker::State;
 use pitr_restore_worker::engine::rocks::RocksEngine;
 use pitr_restore_worker::sst::Tables;
 use pitr_restore_worker::target::EngineTarget;
-use pitr_timeline::Timeline;
-use pitr_timeline::recovery_window::ArchiveFacts;
 use serde_json::Value;
 
 use super::readers::is_only_unproven;
@@ -148,7 +148,7 @@ pub fn of_latest(url: &str, point: &Point) -> Vec<Answer> {
     let view = match decide::latest(&facts.window()) {
         Ok(at) => {
             // It may go back to the whole second, but no further.
-            let time = pitr_foundation::time::Point::parse(&at)
+            let time = pitr_notation::time::Point::parse(&at)
                 .unwrap()
                 .resolve(Ts::MAX, None)
                 .unwrap();

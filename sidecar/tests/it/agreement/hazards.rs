@@ -5,12 +5,12 @@ use std::path::PathBuf;
 
 use pitr_archive::open::StandingClaim;
 use pitr_authority::claim::object;
+use pitr_catalog::{catalog, ingest_notes};
 use pitr_cluster::kv::KvClient;
 use pitr_format::catalog::{Catalog, UnloggedChange, UnloggedKind};
 use pitr_format::ingested::Ingested;
-use pitr_operations::snapshot::request::{SNAPSHOT_DUE, require_snapshot};
 use pitr_proto::backup::Metadata;
-use pitr_timeline::{catalog, ingest_notes};
+use pitr_snapshots::request::{SNAPSHOT_DUE, require_snapshot};
 use prost::Message;
 
 use super::scene::{Scene, block_on, connect, open};

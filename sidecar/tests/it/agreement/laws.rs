@@ -12,10 +12,10 @@
 use std::collections::BTreeSet;
 
 use pitr_archive::verdict::Grade::{self, Exact, Inexact, Refused, Unproven};
+use pitr_catalog::catalog;
+use pitr_catalog::states::names;
 use pitr_format::Ts;
 use pitr_format::catalog::{UnloggedChange, UnloggedKind};
-use pitr_timeline::catalog;
-use pitr_timeline::states::names;
 
 use super::causes::{self, CASES, Case, Scope};
 use super::hazards::{destroy_a, record};

@@ -7,8 +7,8 @@ use std::process::{Command, Stdio};
 use pitr_archive::{Archive, Env};
 use pitr_format::Ts;
 use pitr_format::digest::ScanDigest;
-use pitr_foundation::cluster::Cluster as Connection;
 use pitr_standby::state::State;
+use pitr_tikv::cluster::Cluster as Connection;
 
 use crate::command::{Ran, cache_home, tikv_pitr};
 use crate::gaps::objects;

@@ -8,7 +8,7 @@ use std::time::Duration;
 use pitr_cluster::tasks::keys;
 use pitr_format::checkpoint_ts;
 use pitr_format::object_name::checkpoint_path;
-use pitr_foundation::cluster::pause_key::Pause;
+use pitr_tikv::cluster::pause_key::Pause;
 
 use crate::bucket::Bucket;
 use crate::builtin::{StockTikv, World, start_into};

@@ -3,14 +3,15 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use pitr_catalog::base::{Snapshot, read_list};
+use pitr_catalog::states::store::{self, INDEX_DIR};
+use pitr_catalog::states::{self, Index, STATES_DIR, names};
+use pitr_catalog::{catalog, snapshot_folders};
 use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
 use pitr_format::object_name::snapshot_file;
+use pitr_reader::Begin;
 use pitr_storage::SharedStorage;
-use pitr_timeline::base::{Snapshot, read_list};
-use pitr_timeline::states::store::INDEX_DIR;
-use pitr_timeline::states::{self, Index, STATES_DIR, names, store};
-use pitr_timeline::{Begin, catalog, snapshot_folders};
 
 use super::expected::Expected;
 use crate::answers::{Answer, Data, text_of};

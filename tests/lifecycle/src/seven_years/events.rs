@@ -2,17 +2,16 @@
 
 use std::sync::Arc;
 
+use pitr_catalog::catalog;
+use pitr_catalog::states::{Index, Name, PolicyChange, STATES_DIR, store};
 use pitr_copy::repair;
 use pitr_failure::Failure;
 use pitr_format::Ts;
-use pitr_foundation::time;
 use pitr_jobs::StateVerifications;
-use pitr_operations::retention::{Keep, Retention};
-use pitr_operations::states;
+use pitr_notation::time;
+use pitr_retention::{Keep, Retention, states};
 use pitr_storage::StorageErrorKind;
 use pitr_storage::fault::{Call, Fault, FaultPlan, FaultyStorage, Rule, When};
-use pitr_timeline::catalog;
-use pitr_timeline::states::{Index, Name, PolicyChange, STATES_DIR, store};
 
 use super::checks::succeed;
 use super::{Event, Flags, Run};

@@ -12,10 +12,10 @@ mod week;
 use std::sync::Arc;
 use std::time::Duration;
 
+use pitr_catalog::catalog;
+use pitr_catalog::states::PolicyChange;
 use pitr_format::Ts;
 use pitr_jobs::{RetentionJob, StateVerifications};
-use pitr_timeline::catalog;
-use pitr_timeline::states::PolicyChange;
 
 use self::checks::{Checks, succeed};
 use self::expected::Expected;

@@ -1,8 +1,9 @@
 //! Writes the records of TiDB's DDL jobs, and compares the DDL verdict of `restore point` with them.
 
+use pitr_catalog::When;
 use pitr_failure::Failure;
 use pitr_format::Ts;
-use pitr_timeline::{CheckedState, LogSource, Purpose, When};
+use pitr_reader::{CheckedState, LogSource, Purpose};
 
 use super::{DATABASE_ID, catalog_key, comparable, row_key, row_value};
 use crate::{Invariant, Violation, World};

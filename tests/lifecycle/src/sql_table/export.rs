@@ -4,11 +4,12 @@ use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 
+use pitr_catalog::When;
 use pitr_failure::Failure;
 use pitr_format::Ts;
+use pitr_reader::LogSource;
 use pitr_tables::export::{self, Format, Request};
 use pitr_tables::{Catalog, Since};
-use pitr_timeline::{LogSource, When};
 
 use super::{Rows, table_name};
 use crate::answers::{Answer, Data, reports_loss, require_cause, state_of};

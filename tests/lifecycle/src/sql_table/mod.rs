@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 
 use pitr_failure::Failure;
 use pitr_format::Ts;
-use pitr_operations::past::{Access, Options};
+use pitr_queries::{Access, Options};
 use pitr_tables::Name;
 
 use self::ddl::{Job, Statement};

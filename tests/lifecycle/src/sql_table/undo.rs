@@ -3,12 +3,13 @@
 use std::collections::BTreeSet;
 use std::fs;
 
+use pitr_catalog::When;
 use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
-use pitr_foundation::time::Point;
+use pitr_notation::time::Point;
+use pitr_reader::LogSource;
 use pitr_tables::undo::{self, Request, Scope, Selection};
 use pitr_tables::{Catalog, Since, changes};
-use pitr_timeline::{LogSource, When};
 
 use super::{Rows, SqlTable, table_name};
 use crate::answers::{reports_loss, require_cause};

@@ -10,11 +10,13 @@ use bytes::Bytes;
 use futures::future::LocalBoxFuture;
 use futures::stream;
 use parking_lot::{Mutex, MutexGuard};
+use pitr_catalog::{Timeline, When};
 use pitr_cluster::etcd::op;
 use pitr_failure::{Code, Failure};
 use pitr_format::key_version::KeyVersion;
 use pitr_format::{EncodedKey, EncodedRange, Ts};
-use pitr_foundation::ranges::RawRange;
+use pitr_notation::ranges::RawRange;
+use pitr_reader::{LogSource, Purpose, Writing};
 use pitr_restore_worker::RestoreOptions;
 use pitr_restore_worker::sst::{SstFile, Tables};
 use pitr_restore_worker::target::{Target, TargetError, TargetRegion};
@@ -23,7 +25,6 @@ use pitr_standby::cluster::{
     Change, Counters, Health, Import, LateRequests, Lease, LoadOptions, Loaded, Pages, Reader,
     StandbyCluster,
 };
-use pitr_timeline::{LogSource, Purpose, Timeline, When, Writing};
 use tokio::sync::Notify;
 
 use super::write_records::WriteRecords;

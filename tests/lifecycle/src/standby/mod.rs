@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pitr_format::Ts;
-use pitr_foundation::time;
+use pitr_notation::time;
 use pitr_restore_worker::sst::Tables;
 use pitr_standby::state::{Cause, Role, State};
 use pitr_standby::status::StandbyStatus;

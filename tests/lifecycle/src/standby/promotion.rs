@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
-use pitr_foundation::time::Point;
+use pitr_notation::time::Point;
+use pitr_reader::Begin;
 use pitr_standby::state::Role;
 use pitr_standby::{PromoteOptions, Promoted};
-use pitr_timeline::Begin;
 
 use super::source::ModelSource;
 use super::{ModelStandby, run_process};

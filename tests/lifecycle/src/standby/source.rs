@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use pitr_archive::Archive;
 use pitr_failure::Failure;
 use pitr_format::Ts;
-use pitr_foundation::ranges::RawRange;
+use pitr_notation::ranges::RawRange;
 use pitr_standby::cluster::{
     Bypass, Change, Pages, Reader, Readings, SourceCluster, StandbyCluster,
 };

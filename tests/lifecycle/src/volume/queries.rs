@@ -4,14 +4,14 @@ use std::collections::BTreeSet;
 
 use pitr_failure::Failure;
 use pitr_format::Ts;
-use pitr_foundation::juicefs::range_of;
-use pitr_foundation::time::Point;
 use pitr_juicefs::bursts::{self, Burst, Earlier, Start};
 use pitr_juicefs::contents::check::BucketOptions;
 use pitr_juicefs::search::Archived;
 use pitr_juicefs::undo::{self, AffectedFile, FileState, Preview};
-use pitr_operations::past::{Access, Options};
-use pitr_timeline::{KeySelection, LogSource};
+use pitr_notation::time::Point;
+use pitr_queries::{Access, Options};
+use pitr_reader::{KeySelection, LogSource};
+use pitr_tikv::juicefs::range_of;
 use pitr_volume::path::VolumePath;
 
 use super::{Edit, FILE_BYTES, FILES, FOLDER, File, VOLUME, Volume, file_time};

@@ -1,12 +1,12 @@
 //! Lets the faults of a year strike.
 
+use pitr_catalog::snapshot_folders;
 use pitr_format::catalog::{CURRENT, MARKER};
 use pitr_format::claim::CLAIM_DIR;
 use pitr_format::object_name::{
     BACKUP_META, CHECKPOINT_DIR, LOG_SUFFIX, START_PROBE, TRUNCATE_SAFEPOINT,
 };
-use pitr_operations::log::lost_history;
-use pitr_timeline::snapshot_folders;
+use pitr_tasks::log::lost_history;
 
 use super::losses::Lost;
 use super::serve::Serve;

@@ -1,8 +1,8 @@
 //! Changes a bit in a retained file, which the jobs must find within the time that the manual states.
 
+use pitr_catalog::{catalog, snapshot_folders};
 use pitr_format::Ts;
 use pitr_format::object_name::{LOG_SUFFIX, META_DIR, ROOT_DIR};
-use pitr_timeline::{catalog, snapshot_folders};
 use rand::RngExt;
 
 use super::losses::{Loss, Lost};

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use futures::future::LocalBoxFuture;
 use pitr_failure::Failure;
 use pitr_format::Ts;
-use pitr_timeline::Begin;
-use pitr_timeline::recovery_window::ArchiveFacts;
+use pitr_reader::Begin;
+use pitr_recovery_window::ArchiveFacts;
 use rand::RngExt;
 use rand::seq::IndexedRandom;
 

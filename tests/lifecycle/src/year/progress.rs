@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
+use pitr_catalog::catalog;
 use pitr_format::Ts;
 use pitr_format::claim::CLAIM_DIR;
 use pitr_format::finding::{Finding, FindingKind};
 use pitr_format::object_name::{LOG_SUFFIX, META_DIR};
 use pitr_standby::status::StandbyStatus;
-use pitr_timeline::catalog;
 
 use super::losses::{Loss, Lost};
 use super::offers::Offers;

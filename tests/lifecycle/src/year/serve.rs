@@ -4,15 +4,15 @@ use std::time::Duration;
 
 use pitr_archive::sorted::pace::Limits;
 use pitr_authority::claim::object;
+use pitr_catalog::{archive, catalog, repair};
 use pitr_failure::Failure;
 use pitr_format::Ts;
 use pitr_format::claim::Claim;
-use pitr_foundation::Source;
 use pitr_jobs::{
     Audit, Completeness, DerivedSnapshots, Flushes, Index, Job, KeyRingJob, LogSorting, ReadBack,
     RetentionJob, Rotation, Routine, Snapshots, Summaries, Verifications,
 };
-use pitr_timeline::{archive, catalog, repair};
+use pitr_tikv::Source;
 
 use super::{DAY, Run, Year, later};
 use crate::answers::require_cause;

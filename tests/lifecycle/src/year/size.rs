@@ -2,10 +2,10 @@
 
 use std::collections::HashMap;
 
+use pitr_catalog::snapshot_folders::{folder_of, list_path, of_whole};
 use pitr_format::Ts;
 use pitr_format::object_name::{LOG_SUFFIX, META_DIR};
 use pitr_format::sorted_part::SORTED_DIR;
-use pitr_timeline::snapshot_folders::{folder_of, list_path, of_whole};
 
 use super::{LONG_STEP, PROTECTION_LIMIT, Run, earlier};
 use crate::storage::ModelStorage;

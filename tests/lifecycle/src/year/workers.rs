@@ -3,9 +3,10 @@
 use std::future::pending;
 use std::time::Duration;
 
+use pitr_catalog::When;
 use pitr_failure::Failure;
 use pitr_format::Ts;
-use pitr_timeline::{LogSource, When};
+use pitr_reader::LogSource;
 
 use super::{Run, later};
 use crate::answers::{Answer, Data, text_of};

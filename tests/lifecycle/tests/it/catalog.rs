@@ -4,16 +4,16 @@ use std::sync::Arc;
 
 use pitr_archive::catalog::{read, update};
 use pitr_archive::{Archive, Env};
+use pitr_catalog::Timeline;
 use pitr_format::Ts;
 use pitr_format::catalog::{
     CATALOG_DIR, CURRENT, Catalog, GENERATIONS_DIR, HoldEntry, MARKER, path,
 };
 use pitr_format::object_name::START_PROBE;
-use pitr_foundation::ranges;
 use pitr_lifecycle::steps::{Command, Reader, Time};
 use pitr_lifecycle::storage::{Kill, ModelStorage};
 use pitr_lifecycle::{Setup, Step, World};
-use pitr_timeline::Timeline;
+use pitr_notation::ranges;
 
 async fn add_hold(storage: &ModelStorage, number: u64) {
     let hold = HoldEntry {

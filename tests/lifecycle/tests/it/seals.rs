@@ -7,6 +7,8 @@ use pitr_archive::coverage::Completeness;
 use pitr_archive::seals::Sealer;
 use pitr_archive::verdict::Grade;
 use pitr_archive::{Archive, Env, PlanError, Window, meta_index, plan};
+use pitr_catalog::{Timeline, When};
+use pitr_checks::lost_meta;
 use pitr_copy::{Copier, Options};
 use pitr_failure::{Code, Exit, Failure};
 use pitr_format::claim::{self, CLAIM_DIR};
@@ -16,15 +18,14 @@ use pitr_format::seal::{Counters, Round, SEALS_DIR, StoreReading};
 use pitr_format::{Ts, checkpoint_ts};
 use pitr_lifecycle::steps::{Command, Reader, Sealing, Time, UndatedName};
 use pitr_lifecycle::{Setup, Step, World};
-use pitr_operations::log::lost_history;
-use pitr_operations::snapshot::{derived_snapshot, due};
-use pitr_operations::verification::lost_meta;
+use pitr_reader::completeness::LogProof;
+use pitr_reader::{LogSource, Purpose};
+use pitr_recovery_window::assessment::find_gaps;
+use pitr_recovery_window::last_runs::{self, Kind, LastRun};
+use pitr_recovery_window::restore_time::ReadAmounts;
 use pitr_restore_worker::State;
-use pitr_timeline::assessment::find_gaps;
-use pitr_timeline::completeness::LogProof;
-use pitr_timeline::last_runs::{self, Kind, LastRun};
-use pitr_timeline::restore_time::ReadAmounts;
-use pitr_timeline::{LogSource, Purpose, Timeline, When};
+use pitr_snapshots::{derived_snapshot, due};
+use pitr_tasks::log::lost_history;
 
 /// A log with one write in each flush.
 fn log(flushes: &[Sealing]) -> World {
@@ -90,7 +91,7 @@ fn each_sealed_meta_that_is_lost_or_changed_is_named_with_its_keys() {
                 (Completeness::Gaps, 1)
             );
             assert!(
-                pitr_foundation::ranges::show(&report.missing[0].keys[0]).len() < 20,
+                pitr_notation::ranges::show(&report.missing[0].keys[0]).len() < 20,
                 "{:?}",
                 report.missing
             );

@@ -60,7 +60,7 @@ fn a_truncation_deletes_nothing_that_a_reader_of_a_retained_time_has_planned() {
         if hides_snapshot {
             archive = archive.assuming(Default::default(), world.checkpoint);
         }
-        let sorting = pitr_operations::log::compact::compact(
+        let sorting = pitr_tasks::log::compact::compact(
             &archive,
             std::env::temp_dir(),
             Default::default(),

@@ -1,14 +1,14 @@
 //! What a take-over leaves of an archive into which a copy of the cluster has written.
 
 use pitr_archive::{Archive, Env};
+use pitr_catalog::{Timeline, When, catalog, snapshot_folders};
 use pitr_failure::Code;
 use pitr_format::claim::CLAIM_DIR;
 use pitr_format::object_name::META_DIR;
 use pitr_format::snapshot_meta::SnapshotMeta;
 use pitr_lifecycle::steps::{Command, Reader, Sealing, Time};
 use pitr_lifecycle::{Setup, Step, World};
-use pitr_timeline::assessment::find_gaps;
-use pitr_timeline::{Timeline, When, catalog, snapshot_folders};
+use pitr_recovery_window::assessment::find_gaps;
 
 const OWN_LOG: [Step; 2] = [Step::Write(64), Step::Flush];
 const LOG_OF_COPY: [Step; 3] = [Step::BeginCopy, Step::Write(65), Step::Flush];

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use pitr_buckets::storage::quoted;
 use pitr_failure::Failure;
 use pitr_format::Ts;
-use pitr_foundation::storage::quoted;
 use pitr_volume::quota::{Owner, Quota, Usage};
 
 use super::Run;

@@ -9,20 +9,20 @@ mod selection;
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::fs::File;
-use std::io;
 use std::path::PathBuf;
-use std::slice;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
+use std::{io, slice};
 
+use pitr_buckets::storage::quoted;
+use pitr_catalog::When;
 use pitr_failure::{Code, Failure, advice, command};
 use pitr_format::Ts;
-use pitr_foundation::juicefs::range_of;
-use pitr_foundation::storage::quoted;
-use pitr_foundation::time::{self, Point};
-use pitr_operations::past::Access;
-use pitr_timeline::{KeySelection, LogSource, When};
+use pitr_notation::time::{self, Point};
+use pitr_queries::Access;
+use pitr_reader::{KeySelection, LogSource};
+use pitr_tikv::juicefs::range_of;
 use pitr_volume::path::VolumePath;
 
 use self::other_changes::Covered;

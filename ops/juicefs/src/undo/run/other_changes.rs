@@ -2,11 +2,12 @@
 
 use std::collections::{BTreeMap, HashSet};
 
+use pitr_buckets::storage::quoted;
+use pitr_catalog::When;
 use pitr_failure::{Failure, advice, command};
 use pitr_format::Ts;
-use pitr_foundation::storage::quoted;
-use pitr_foundation::time::{self, Point};
-use pitr_timeline::{LogSource, When};
+use pitr_notation::time::{self, Point};
+use pitr_reader::LogSource;
 use pitr_volume::keys::{Attributes, Kind, Part};
 use pitr_volume::path::VolumePath;
 

@@ -3,9 +3,9 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
+use pitr_buckets::storage::quoted;
 use pitr_failure::{Failure, advice, command};
-use pitr_foundation::storage::quoted;
-use pitr_foundation::time;
+use pitr_notation::time;
 
 use super::Run;
 use crate::contents::check::State;

@@ -2,7 +2,7 @@
 
 use pitr_failure::{Code, Failure, advice, command};
 use pitr_format::Ts;
-use pitr_foundation::time;
+use pitr_notation::time;
 
 use super::Run;
 use crate::bursts::Choice;

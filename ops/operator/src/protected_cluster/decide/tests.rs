@@ -1,6 +1,6 @@
 use std::collections::BTreeSet;
 
-use pitr_timeline::states::KeepPolicy;
+use pitr_catalog::states::KeepPolicy;
 use serde_json::json;
 
 use super::*;

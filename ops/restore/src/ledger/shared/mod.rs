@@ -19,10 +19,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use pitr_buckets::json;
 use pitr_cluster::etcd::{EtcdClient, Lease, LeasedKey, MAX_TXN_OPERATIONS, compare, op};
 use pitr_failure::{Code, Failure};
 use pitr_format::catalog::digest;
-use pitr_foundation::json;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 

@@ -4,7 +4,7 @@
 
 use pitr_failure::Failure;
 use pitr_format::Ts;
-use pitr_operations::past::scan::VersionSpan;
+use pitr_queries::scan::VersionSpan;
 
 use super::{Journal, OFFERED, REFERRERS, WITHDRAWN, time_in};
 use crate::changes::spill::pack;

@@ -3,8 +3,8 @@
 
 use maud::{Html, html};
 use pitr_format::Ts;
-use pitr_foundation::time::{self, Shown};
-use pitr_operations::status::sidecar_status::TaskStatus;
+use pitr_notation::time::{self, Shown};
+use pitr_tasks::status::sidecar_status::TaskStatus;
 
 use crate::admin::history::Sample;
 

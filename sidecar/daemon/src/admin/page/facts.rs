@@ -2,10 +2,10 @@
 
 use maud::{Html, html};
 use pitr_format::Ts;
-use pitr_foundation::time::{self, Point, Shown};
-use pitr_operations::log::job_reports::JobReports;
-use pitr_operations::log::long_term;
-use pitr_operations::status::sidecar_status::TaskStatus;
+use pitr_notation::time::{self, Point, Shown};
+use pitr_tasks::log::job_reports::JobReports;
+use pitr_tasks::log::long_term;
+use pitr_tasks::status::sidecar_status::TaskStatus;
 
 use super::{duration, prose};
 

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use maud::{DOCTYPE, Html, html};
-use pitr_operations::status::sidecar_status::{SidecarStatus, TaskStatus};
+use pitr_tasks::status::sidecar_status::{SidecarStatus, TaskStatus};
 
 use self::verdict::Verdict;
 use super::history::History;

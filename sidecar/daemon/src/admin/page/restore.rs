@@ -2,12 +2,12 @@
 
 use maud::{Html, html};
 use pitr_archive::verdict::Grade;
+use pitr_buckets::storage::quoted;
+use pitr_catalog::states::StateReport;
 use pitr_failure::command;
 use pitr_format::Ts;
-use pitr_foundation::storage::quoted;
-use pitr_foundation::time::{self, Point};
-use pitr_operations::status::sidecar_status::TaskStatus;
-use pitr_timeline::states::StateReport;
+use pitr_notation::time::{self, Point};
+use pitr_tasks::status::sidecar_status::TaskStatus;
 
 use super::Overview;
 

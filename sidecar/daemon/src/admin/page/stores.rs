@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use maud::{Html, html};
-use pitr_foundation::cluster::members::StoreStatus;
-use pitr_foundation::cluster::task_state::{StateOnStore, TaskState};
-use pitr_foundation::size::bytes;
-use pitr_operations::status::sidecar_status::{SidecarStatus, TaskStatus};
+use pitr_notation::size::bytes;
+use pitr_tasks::status::sidecar_status::{SidecarStatus, TaskStatus};
+use pitr_tikv::cluster::members::StoreStatus;
+use pitr_tikv::cluster::task_state::{StateOnStore, TaskState};
 
 use super::verdict::Urgency;
 

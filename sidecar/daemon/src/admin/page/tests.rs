@@ -1,11 +1,11 @@
+use pitr_catalog::last_proof::{Hole, LastProof};
+use pitr_catalog::states::{StateReport, StatesReport};
 use pitr_format::Ts;
-use pitr_foundation::cluster::members::{Member, StoreStatus};
-use pitr_foundation::cluster::task_state::{HeldBy, MemberTask, TaskState};
-use pitr_foundation::time;
-use pitr_operations::log::condition::TaskCondition;
-use pitr_timeline::last_proof::{Hole, LastProof};
-use pitr_timeline::recovery_window::{ArchiveState, RecoverableReport};
-use pitr_timeline::states::{StateReport, StatesReport};
+use pitr_notation::time;
+use pitr_recovery_window::{ArchiveState, RecoverableReport};
+use pitr_tasks::log::condition::TaskCondition;
+use pitr_tikv::cluster::members::{Member, StoreStatus};
+use pitr_tikv::cluster::task_state::{HeldBy, MemberTask, TaskState};
 
 use super::*;
 

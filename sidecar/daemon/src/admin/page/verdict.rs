@@ -3,9 +3,9 @@
 use maud::{Html, html};
 use pitr_failure::{Advice, advice, command};
 use pitr_format::Ts;
-use pitr_foundation::time;
-use pitr_operations::status::health::{self, TaskFacts};
-use pitr_operations::status::sidecar_status::{SidecarStatus, TaskStatus};
+use pitr_notation::time;
+use pitr_tasks::status::health::{self, TaskFacts};
+use pitr_tasks::status::sidecar_status::{SidecarStatus, TaskStatus};
 
 use super::{Overview, prose};
 use crate::advice::KnownArguments;

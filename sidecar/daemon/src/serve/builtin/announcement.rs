@@ -1,13 +1,13 @@
 //! Tells the cluster about this process: a leased key in PD's etcd, with the state of the log on every store
-//! ([`pitr_foundation::cluster::members::coordinators`]). It ends with the process, so that `status` notices within seconds that nobody
+//! ([`pitr_tikv::cluster::members::coordinators`]). It ends with the process, so that `status` notices within seconds that nobody
 //! coordinates TiKV's log.
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use pitr_cluster::etcd::{EtcdError, Lease, LeasedKey};
-use pitr_foundation::cluster::Cluster;
-use pitr_foundation::cluster::members::{self, Member, coordinator_key};
+use pitr_tikv::cluster::Cluster;
+use pitr_tikv::cluster::members::{self, Member, coordinator_key};
 use tokio::time::{Instant, sleep};
 
 use crate::serve::reporting::Reports;

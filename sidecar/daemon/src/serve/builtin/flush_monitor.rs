@@ -14,11 +14,11 @@ use pitr_coordinator::own_log::{FlushCounts, OwnLog, read_metrics};
 use pitr_coordinator::task_loads::TaskLoad;
 use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
-use pitr_foundation::cluster::store_credentials::{self, MAX_FAILED_SEARCHES};
-use pitr_foundation::cluster::{Cluster, store_metrics};
-use pitr_operations::preflight::{own_log_backup, storage_contract};
 use pitr_proto::metapb::Store;
 use pitr_storage::cloud::has_credentials;
+use pitr_tasks::preflight::{own_log_backup, storage_contract};
+use pitr_tikv::cluster::store_credentials::{self, MAX_FAILED_SEARCHES};
+use pitr_tikv::cluster::{Cluster, store_metrics};
 use tokio::time::{Instant, timeout};
 
 use super::store_flushes::{FlushTrouble, StoreFlushes};

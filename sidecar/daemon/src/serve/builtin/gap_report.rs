@@ -6,8 +6,8 @@ use pitr_capture::broken_task::{self, GAP_CODE};
 use pitr_cluster::tasks::Task;
 use pitr_failure::Failure;
 use pitr_format::Ts;
-use pitr_foundation::cluster::Cluster;
-use pitr_operations::log::lost_history;
+use pitr_tasks::log::lost_history;
+use pitr_tikv::cluster::Cluster;
 
 use crate::serve::reporting::task_reporter::TaskReporter;
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use pitr_cluster::net::status_address;
 use pitr_coordinator::task_loads::TaskLoad;
 use pitr_failure::Failure;
-use pitr_foundation::cluster::Cluster;
+use pitr_tikv::cluster::Cluster;
 use tokio::time::{Instant, sleep};
 
 /// How long a TiKV may take to unload a task.

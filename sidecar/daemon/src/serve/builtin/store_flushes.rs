@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use pitr_coordinator::own_log::FlushCounts;
-use pitr_foundation::time;
+use pitr_notation::time;
 use tokio::time::Instant;
 
 /// How long a flush may take before it is missed, in addition to the interval of flushes.

@@ -3,15 +3,17 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use pitr_buckets::storage;
 use pitr_capture::OpenStorage;
 use pitr_capture::task_state::StateOnStore;
 use pitr_cluster::pd::is_history_lost;
 use pitr_cluster::tasks::{Task, TaskError, TaskEvent};
 use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
-use pitr_foundation::cluster::task_state::{TaskState, TikvLog};
-use pitr_foundation::cluster::{Cluster, pause_key};
-use pitr_foundation::{Source, storage, time};
+use pitr_notation::time;
+use pitr_tikv::Source;
+use pitr_tikv::cluster::task_state::{TaskState, TikvLog};
+use pitr_tikv::cluster::{Cluster, pause_key};
 use tokio::sync::watch;
 use tokio::time::sleep;
 

@@ -16,7 +16,7 @@ use pitr_cluster::tasks::import_events::{self, Import, ImportEvent};
 use pitr_cluster::tasks::{Task, imports};
 use pitr_failure::Failure;
 use pitr_format::EncodedRange;
-use pitr_foundation::cluster::pause_key::Pause;
+use pitr_tikv::cluster::pause_key::Pause;
 use tokio::sync::watch;
 
 use super::Capture;

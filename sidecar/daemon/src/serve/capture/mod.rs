@@ -21,10 +21,10 @@ use pitr_capture::OpenStorage;
 use pitr_capture::host::Host;
 use pitr_capture::store_seat::StoreSeat;
 use pitr_cluster::regions::Hints;
-use pitr_foundation::cluster::Cluster;
 use pitr_observer::Env;
-use pitr_operations::preflight::Exception;
 use pitr_proto::metapb;
+use pitr_tasks::preflight::Exception;
+use pitr_tikv::cluster::Cluster;
 
 use super::jobs::JobRunner;
 use super::reporting::Reports;

@@ -1,9 +1,9 @@
 //! Checks that a task can be captured before a session begins. [`super::source`] checks the cluster.
 
+use pitr_buckets::storage::keys_of_task;
 use pitr_cluster::tasks::Task;
 use pitr_encryption::Keys;
 use pitr_failure::Failure;
-use pitr_foundation::storage::keys_of_task;
 
 /// Refuses a task that cannot be done as it asks.
 pub(super) fn check_task(task: &Task) -> Result<(), Failure> {

@@ -1,8 +1,8 @@
 //! Refuses to capture a store whose TiKV writes the same log itself, which a stock TiKV does by default.
 
 use pitr_failure::{Code, Failure};
-use pitr_foundation::cluster::Cluster;
-use pitr_operations::preflight::own_log_backup;
+use pitr_tasks::preflight::own_log_backup;
+use pitr_tikv::cluster::Cluster;
 
 /// Fails if the TiKV of the store writes the same log. `status_address`: where its configuration can be read if what PD says is a front. A
 /// store that does not answer is captured: its status port may be closed to us.

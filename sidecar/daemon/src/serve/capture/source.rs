@@ -9,26 +9,25 @@ use pitr_archive::sorted::StoreMetas;
 use pitr_capture::host::{Host, Interruption, Source};
 use pitr_capture::task_state::{self, HeldBy};
 use pitr_capture::{BackgroundTask, CaptureError, Feed, members};
+use pitr_catalog::archive;
 use pitr_cluster::tasks::Task;
 use pitr_failure::Failure;
 use pitr_format::{Ts, r_keys};
-use pitr_foundation::{juicefs, tikv_version};
 use pitr_observer::Flusher;
-use pitr_operations::log::uncaptured_keys;
-use pitr_operations::preflight::{
-    Command, FREQUENT_FLUSHES, ONE_WRITER_PER_STORE, Preflight, STABLE_TIKV,
-};
 use pitr_proto::metapb;
 use pitr_storage::{ObjectInfo, SharedStorage, StorageError};
-use pitr_timeline::archive;
+use pitr_tasks::log::uncaptured_keys;
+use pitr_tasks::preflight::{
+    Command, FREQUENT_FLUSHES, ONE_WRITER_PER_STORE, Preflight, STABLE_TIKV,
+};
+use pitr_tikv::{juicefs, tikv_version};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-use super::Capture;
 use super::br_restores::{self, BrRestores, suspension};
 use super::captured_stores::CapturedStores;
-use super::requirements;
 use super::second_writer::refuse_second_writer;
+use super::{Capture, requirements};
 use crate::serve::reporting::checkpoint_blockers::{CheckpointBlockers, Rate};
 
 pub(super) struct SidecarHost(pub Arc<Capture>);

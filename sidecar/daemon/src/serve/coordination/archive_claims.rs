@@ -17,9 +17,9 @@ use pitr_coordinator::claims::{Held, Sidecars};
 use pitr_coordinator::directory::Endpoint;
 use pitr_coordinator::leadership::{Beside, Coordinated};
 use pitr_failure::{Code, Failure};
-use pitr_foundation::Source;
-use pitr_foundation::cluster::Cluster;
 use pitr_storage::SharedStorage;
+use pitr_tikv::Source;
+use pitr_tikv::cluster::Cluster;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 

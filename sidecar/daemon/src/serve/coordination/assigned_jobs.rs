@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures::FutureExt;
 use pitr_authority::election::{BEAT, LEASE};
 use pitr_cluster::etcd::{EtcdClient, EtcdError, Lease, LeasedKey, compare};
-use pitr_operations::log::job_reports::lock_key;
+use pitr_tasks::log::job_reports::lock_key;
 use tokio::sync::watch;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, sleep, timeout_at};

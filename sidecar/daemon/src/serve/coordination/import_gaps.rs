@@ -11,7 +11,7 @@ use pitr_cluster::tasks::import_events::{self, Import, ImportEvent};
 use pitr_cluster::tasks::{Task, TaskError};
 use pitr_failure::Failure;
 use pitr_format::Ts;
-use pitr_foundation::cluster::Cluster;
+use pitr_tikv::cluster::Cluster;
 use tokio::time::sleep;
 
 use crate::serve::foreign_imports;

@@ -10,9 +10,9 @@ use pitr_coordinator::pacing::{COORDINATOR_ID, CheckpointWriter, Pace, PacedArch
 use pitr_failure::Failure;
 use pitr_format::object_name::{CHECKPOINT_DIR, checkpoint_path};
 use pitr_format::{Ts, checkpoint_ts};
-use pitr_foundation::cluster::Cluster;
-use pitr_operations::log::job_reports::JobRecord;
 use pitr_storage::SharedStorage;
+use pitr_tasks::log::job_reports::JobRecord;
+use pitr_tikv::cluster::Cluster;
 use tokio::time::timeout;
 
 /// By then, the stores have written the checkpoint themselves.

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use pitr_authority::election::{BEAT, COORDINATORS, Candidate};
 use pitr_authority::process::host_name;
+use pitr_buckets::storage::uri_of_task;
 use pitr_cluster::tasks::{Task, TaskEvent};
 use pitr_failure::Failure;
-use pitr_foundation::cluster::Cluster;
-use pitr_foundation::storage::uri_of_task;
+use pitr_tikv::cluster::Cluster;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use pitr_cluster::tasks::import_events::{self, Import, ImportEvent};
 use pitr_format::catalog::UnloggedKind;
-use pitr_foundation::cluster::Cluster;
+use pitr_tikv::cluster::Cluster;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 

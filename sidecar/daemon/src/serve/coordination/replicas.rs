@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use pitr_cluster::pd::{Region, RegionListing};
 use pitr_cluster::tasks::Task;
 use pitr_failure::Failure;
-use pitr_foundation::cluster::Cluster;
+use pitr_tikv::cluster::Cluster;
 
 const MAX_ANSWERS: usize = 16;
 

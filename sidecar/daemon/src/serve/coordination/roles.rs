@@ -4,8 +4,8 @@
 
 use std::collections::BTreeMap;
 
+use pitr_buckets::storage::uri_of_task;
 use pitr_cluster::tasks::Task;
-use pitr_foundation::storage::uri_of_task;
 use tokio::sync::watch;
 
 use crate::serve::jobs::Settings;

@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use pitr_authority::claim::object;
 use pitr_authority::claim::renewal::{ClaimRenewal, repair_checkpoints};
+use pitr_catalog::upgrade::Migration;
+use pitr_catalog::{archive, catalog, repair};
 use pitr_cluster::tasks::Task;
 use pitr_failure::Failure;
 use pitr_format::claim::Claim;
-use pitr_foundation::cluster::Cluster;
 use pitr_storage::SharedStorage;
-use pitr_timeline::upgrade::Migration;
-use pitr_timeline::{archive, catalog, repair};
+use pitr_tikv::cluster::Cluster;
 use tokio::sync::watch;
 use tokio::time::Instant;
 

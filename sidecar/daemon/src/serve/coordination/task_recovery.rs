@@ -6,10 +6,10 @@ use pitr_cluster::tasks::Task;
 use pitr_coordinator::leadership::{LostHistory, PauseCause, TaskRecovery};
 use pitr_failure::Failure;
 use pitr_format::Ts;
-use pitr_foundation::cluster::Cluster;
-use pitr_foundation::cluster::pause_key::Pause;
-use pitr_operations::log::{self, lost_history};
-use pitr_operations::preflight::hazards;
+use pitr_tasks::log::{self, lost_history};
+use pitr_tasks::preflight::hazards;
+use pitr_tikv::cluster::Cluster;
+use pitr_tikv::cluster::pause_key::Pause;
 
 use super::pending_checkpoints::PendingCheckpoints;
 

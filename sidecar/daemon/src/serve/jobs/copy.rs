@@ -2,19 +2,19 @@
 
 use std::time::Duration;
 
+use pitr_buckets::storage::uri_of_task;
 use pitr_cluster::tasks::Task;
 use pitr_copy::{Copier, CopyReport, Options, Schedule};
 use pitr_failure::Failure;
 use pitr_format::Ts;
 use pitr_format::object_name::BACKUP_META;
-use pitr_foundation::storage::uri_of_task;
-use pitr_foundation::time;
 use pitr_jobs::{Job, backoff};
-use pitr_operations::log::plaintext::encryption_at_rest::{
+use pitr_notation::time;
+use pitr_storage::SharedStorage;
+use pitr_tasks::log::plaintext::encryption_at_rest::{
     COPY_CHOICES, is_encrypted_by_server, require_choice,
 };
-use pitr_operations::status::copies::{self, CopyRecord};
-use pitr_storage::SharedStorage;
+use pitr_tasks::status::copies::{self, CopyRecord};
 
 use super::host::TaskHost;
 use super::upkeep::Upkeep;

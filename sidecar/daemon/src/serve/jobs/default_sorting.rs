@@ -6,7 +6,7 @@ use std::time::Duration;
 use pitr_archive::sorted::pace::Limits;
 use pitr_failure::Failure;
 use pitr_jobs::{Flushes, Host, Job, LogSorting, VolumeSorting};
-use pitr_operations::log::compact::LEAST_PACED_BYTES;
+use pitr_tasks::log::compact::LEAST_PACED_BYTES;
 
 use super::host::TaskHost;
 

@@ -8,14 +8,15 @@ use pitr_failure::Failure;
 use pitr_format::catalog::CURRENT;
 use pitr_format::meta_index::position;
 use pitr_format::object_name::META_DIR;
-use pitr_foundation::cluster::flush;
-use pitr_foundation::tikv_version::table::NO_FLUSH_NOW;
-use pitr_foundation::{Source, time};
 use pitr_jobs::{Host, Routine, SourceCluster, read_catalog};
-use pitr_operations::log::flush_pace::{
+use pitr_notation::time;
+use pitr_tasks::log::flush_pace::{
     DEFAULT_FLUSH_SECONDS, Facts, FlushLimit, FlushPace, RetainedLog, Setting, Writers, meta_budget,
 };
-use pitr_operations::preflight::own_log_backup;
+use pitr_tasks::preflight::own_log_backup;
+use pitr_tikv::Source;
+use pitr_tikv::cluster::flush;
+use pitr_tikv::tikv_version::table::NO_FLUSH_NOW;
 use tokio::time::{sleep, timeout};
 
 use super::host::TaskHost;

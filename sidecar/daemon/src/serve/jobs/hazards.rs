@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use pitr_cluster::tasks::Task;
 use pitr_failure::Failure;
-use pitr_foundation::time;
 use pitr_jobs::Job;
-use pitr_operations::log::plaintext::Monitor;
-use pitr_operations::preflight::hazards::{self, Hazard};
+use pitr_notation::time;
+use pitr_tasks::log::plaintext::Monitor;
+use pitr_tasks::preflight::hazards::{self, Hazard};
 
 use super::JobRunner;
 use super::host::TaskHost;

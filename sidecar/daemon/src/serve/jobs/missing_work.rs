@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use pitr_failure::{Code, Failure};
 use pitr_jobs::Job;
-use pitr_operations::log::job_reports::{ConfiguredWork, JobStatus};
+use pitr_tasks::log::job_reports::{ConfiguredWork, JobStatus};
 
 use super::host::TaskHost;
 

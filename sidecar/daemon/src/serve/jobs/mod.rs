@@ -31,17 +31,17 @@ use pitr_authority::process::host_name;
 use pitr_budget::MemoryBudget;
 use pitr_capture::OpenStorage;
 use pitr_cluster::tasks::Task;
-use pitr_foundation::Source;
-use pitr_foundation::cluster::Cluster;
 use pitr_jobs::{
     Audit, BrBackups, Completeness, DerivedSnapshots, Flushes, HiddenCommits, Index, KeyRingJob,
     LogSorting, ReadBack, RetentionJob, Rotation, Snapshots, StateVerifications, Summaries,
     Verifications, VolumeSorting,
 };
-use pitr_operations::log::compact;
-use pitr_operations::log::job_reports::JobSettings;
-use pitr_operations::snapshot::derived_snapshot::growth::MIN_CHANGES;
+use pitr_snapshots::derived_snapshot::growth::MIN_CHANGES;
 use pitr_storage::cloud::ConnectionPool;
+use pitr_tasks::log::compact;
+use pitr_tasks::log::job_reports::JobSettings;
+use pitr_tikv::Source;
+use pitr_tikv::cluster::Cluster;
 
 pub(super) use self::settings::Settings;
 use super::reporting::Reports;

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use pitr_cluster::tasks::Task;
-use pitr_foundation::cluster::Cluster;
-use pitr_foundation::time;
-use pitr_operations::log::job_reports::{JobRecord, JobSettings, JobStatus};
+use pitr_notation::time;
+use pitr_tasks::log::job_reports::{JobRecord, JobSettings, JobStatus};
+use pitr_tikv::cluster::Cluster;
 use tokio::time::{Instant, sleep};
 
 use super::host::TaskHost;

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use parking_lot::Mutex;
 use pitr_failure::Failure;
 use pitr_format::Ts;
-use pitr_foundation::time;
-use pitr_operations::log::job_reports::{JobFailure, JobStatus};
+use pitr_notation::time;
+use pitr_tasks::log::job_reports::{JobFailure, JobStatus};
 
 use super::upkeep::Upkeep;
 

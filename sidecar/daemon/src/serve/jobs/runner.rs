@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
+use pitr_catalog::lineage;
 use pitr_failure::Failure;
-use pitr_foundation::time;
 use pitr_jobs::{Host, Job, SourceCluster, backoff};
-use pitr_timeline::lineage;
+use pitr_notation::time;
 use tokio::time::{sleep, timeout};
 
 use super::host::TaskHost;

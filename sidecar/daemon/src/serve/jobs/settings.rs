@@ -5,10 +5,10 @@
 
 use std::net::SocketAddr;
 
+use pitr_catalog::states::{PolicyChange, Unit};
 use pitr_cluster::tasks::Task;
-use pitr_foundation::size;
-use pitr_operations::log::job_reports::{ConfiguredWork, JobSettings};
-use pitr_timeline::states::{PolicyChange, Unit};
+use pitr_notation::size;
+use pitr_tasks::log::job_reports::{ConfiguredWork, JobSettings};
 use serde::{Deserialize, Serialize};
 
 use super::upkeep::Upkeep;

@@ -2,9 +2,7 @@
 
 use std::time::Duration;
 
-use pitr_operations::log::job_reports::{
-    AUDIT_JOB, COMPLETENESS_JOB, SNAPSHOT_JOB, VERIFICATION_JOB,
-};
+use pitr_tasks::log::job_reports::{AUDIT_JOB, COMPLETENESS_JOB, SNAPSHOT_JOB, VERIFICATION_JOB};
 
 /// The time limit of a job that reads only metadata.
 const METADATA_LIMIT: Duration = Duration::from_secs(3600);

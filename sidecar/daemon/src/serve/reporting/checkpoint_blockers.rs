@@ -9,10 +9,9 @@ use parking_lot::Mutex;
 use pitr_cluster::kv::HeldLock;
 use pitr_cluster::regions::Holder;
 use pitr_format::{EncodedRange, Ts};
+use pitr_notation::{ranges, time};
+use pitr_tikv::cluster::task_state::{HeldBy, HoldingLock};
 use tokio::time::Instant;
-
-use pitr_foundation::cluster::task_state::{HeldBy, HoldingLock};
-use pitr_foundation::{ranges, time};
 
 /// Ended subscriptions that are remembered.
 const MAX_ENDED: usize = 256;

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use pitr_foundation::cluster::Cluster;
-use pitr_foundation::cluster::reachability::StoreProbe;
-use pitr_foundation::time;
-use pitr_operations::status::cluster_findings::ClusterFindings;
+use pitr_notation::time;
+use pitr_tasks::status::cluster_findings::ClusterFindings;
+use pitr_tikv::cluster::Cluster;
+use pitr_tikv::cluster::reachability::StoreProbe;
 use tokio::time::sleep;
 
 use super::{BackgroundTask, Reports, volume_watch};

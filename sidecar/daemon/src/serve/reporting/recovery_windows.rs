@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use pitr_capture::OpenStorage;
 use pitr_cluster::tasks::Task;
-use pitr_foundation::cluster::Cluster;
-use pitr_foundation::time;
-use pitr_operations::log::long_term::LongTermStatus;
-use pitr_operations::log::lost_history;
-use pitr_operations::log::status::ArchiveReading;
-use pitr_operations::status::copies;
-use pitr_operations::status::sidecar_status::TaskStatus;
+use pitr_notation::time;
+use pitr_tasks::log::long_term::LongTermStatus;
+use pitr_tasks::log::lost_history;
+use pitr_tasks::log::status::ArchiveReading;
+use pitr_tasks::status::copies;
+use pitr_tasks::status::sidecar_status::TaskStatus;
+use pitr_tikv::cluster::Cluster;
 use tokio::time::Instant;
 
 use super::{BackgroundTask, Reports};

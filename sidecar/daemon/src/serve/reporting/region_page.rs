@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use parking_lot::Mutex;
 use pitr_cluster::cdc::{CdcStats, EndKind};
 use pitr_cluster::regions::{RegionTracker, TrackerStats};
-use pitr_operations::status::sidecar_status::{RegionStatus, StreamStatus};
+use pitr_tasks::status::sidecar_status::{RegionStatus, StreamStatus};
 
 use super::Reports;
 

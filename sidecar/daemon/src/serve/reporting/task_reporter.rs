@@ -1,6 +1,7 @@
 //! Shows the events of [`pitr_capture`] on the status page and in the metrics.
 
 use async_trait::async_trait;
+use pitr_buckets::storage;
 use pitr_capture::CaptureError;
 use pitr_capture::members::{Member, StoreStatus};
 use pitr_capture::reporter::{Event, Reporter};
@@ -8,9 +9,9 @@ use pitr_capture::task_state::TaskState;
 use pitr_cluster::tasks::{Task, TaskEvent};
 use pitr_failure::Failure;
 use pitr_format::Ts;
-use pitr_foundation::cluster::{Cluster, pause_key};
-use pitr_foundation::{storage, time};
+use pitr_notation::time;
 use pitr_observer::TaskStatus;
+use pitr_tikv::cluster::{Cluster, pause_key};
 
 use super::Reports;
 

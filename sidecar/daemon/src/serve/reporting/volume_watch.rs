@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
+use pitr_buckets::storage_url::environment;
 use pitr_failure::{Code, Failure};
-use pitr_foundation::cluster::Cluster;
-use pitr_foundation::juicefs::MetadataUrls;
-use pitr_foundation::storage_url::environment;
-use pitr_operations::volumes::logged;
+use pitr_tasks::volumes::logged;
+use pitr_tikv::cluster::Cluster;
+use pitr_tikv::juicefs::MetadataUrls;
 use tokio::time::sleep;
 
 use super::Reports;

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use pitr_foundation::storage::without_links;
+use pitr_buckets::storage::without_links;
 use pitr_storage::{
     ObjectInfo, ObjectVersion, Payload, Result, SharedKeys, SharedStorage, Storage, StorageError,
     StorageErrorKind,

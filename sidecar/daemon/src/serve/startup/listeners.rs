@@ -4,8 +4,8 @@ use std::net::SocketAddr;
 
 use pitr_cluster::tls::Security;
 use pitr_failure::{Code, Failure};
-use pitr_foundation::cluster::Cluster;
 use pitr_proto::metapb;
+use pitr_tikv::cluster::Cluster;
 use tonic::service::Routes;
 
 use super::{addresses, store_clients};

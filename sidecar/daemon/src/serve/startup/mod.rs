@@ -17,11 +17,11 @@ use pitr_capture::log_backup::{LogBackupService, ServiceState};
 use pitr_capture::store_seat::StoreSeat;
 use pitr_cluster::tls::Security;
 use pitr_failure::Failure;
-use pitr_foundation::Source;
-use pitr_foundation::cluster::Cluster;
-use pitr_foundation::cluster::members::Member;
 use pitr_observer::Env;
 use pitr_proto::metapb;
+use pitr_tikv::Source;
+use pitr_tikv::cluster::Cluster;
+use pitr_tikv::cluster::members::Member;
 use tonic::service::Routes;
 
 use super::capture::br_restores::{self, RunningImports};

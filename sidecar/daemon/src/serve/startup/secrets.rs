@@ -1,9 +1,9 @@
 //! Reads the certificates and key files, which may be mounted after the process has started.
 
+use pitr_buckets::storage_url::environment;
 use pitr_cluster::tls::{Security, TlsError};
 use pitr_encryption::KeyError;
 use pitr_failure::Failure;
-use pitr_foundation::storage_url::environment;
 use tokio::task::spawn_blocking;
 
 use super::startup_retry::{StepError, retry_step};

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use pitr_cluster::tls::Security;
-use pitr_foundation::cluster::Cluster;
-use pitr_operations::status::check;
+use pitr_tasks::status::check;
+use pitr_tikv::cluster::Cluster;
 use tokio::time::timeout;
 
 use crate::config::{Config, findings};

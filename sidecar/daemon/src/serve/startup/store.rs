@@ -2,9 +2,9 @@
 
 use pitr_capture::CaptureError;
 use pitr_failure::{Code, Failure};
-use pitr_foundation::cluster::Cluster;
-use pitr_foundation::tikv_version;
 use pitr_proto::metapb;
+use pitr_tikv::cluster::Cluster;
+use pitr_tikv::tikv_version;
 
 use crate::config::Config;
 

@@ -8,8 +8,8 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use pitr_cluster::net::status_address;
 use pitr_cluster::tls::Security;
-use pitr_foundation::cluster::pages::store_security::StoreSecurity;
 use pitr_proto::metapb::Store;
+use pitr_tikv::cluster::pages::store_security::StoreSecurity;
 
 use crate::config::Config;
 
