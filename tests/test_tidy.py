@@ -3,6 +3,7 @@
 import graphlib
 import pathlib
 import re
+import tomllib
 import unittest
 
 ROOT = pathlib.Path(__file__).resolve().parent.parent
@@ -12,6 +13,11 @@ VAGUE = {"utils.rs", "util.rs", "common.rs", "helpers.rs", "misc.rs"}
 COMMIT = re.compile(r"\b(?=\d*[a-f])(?=[a-f]*\d)[0-9a-f]{7,40}\b")
 # Two releases print each of these.
 AMBIGUOUS_VERSION = re.compile(r"(?<![\d.])0\.[12]\.0\b(?!\.\d)")
+# Each may depend only on itself and on those before it.
+LAYERS = ("proto", "core", "observer", "restore-worker", "ops", "sidecar")
+# Only each other and the program may depend on these.
+APPLICATIONS = {"ops/juicefs", "ops/tables", "ops/operator"}
+ACYCLIC_CRATES = ("core/archive", "restore-worker", "ops/catalog", "ops/reader", "ops/recovery-window")
 # The path of a Rust module in its crate; empty for the root.
 Module = tuple[str, ...]
 
@@ -78,6 +84,19 @@ def paths_in(code: str) -> list[str]:
     return re.findall(r"\b\w+(?:::[\w*]+)+", code)
 
 
+def dependencies() -> dict[str, set[str]]:
+    """For the folder of each production crate, the folders of the crates that it depends on."""
+    workspace = tomllib.loads((ROOT / "Cargo.toml").read_text())["workspace"]
+    folders = {name: entry["path"] for name, entry in workspace["dependencies"].items() if isinstance(entry, dict) and "path" in entry}
+    crates = [path for member in workspace["members"] if member.startswith(LAYERS) for path in ROOT.glob(member)]
+    return {
+        str(crate.relative_to(ROOT)): {
+            folders[name] for name in tomllib.loads((crate / "Cargo.toml").read_text()).get("dependencies", {}) if name in folders
+        }
+        for crate in crates
+    }
+
+
 class Tidy(unittest.TestCase):
     def test_every_test_that_the_list_of_faults_names_exists(self):
         faults = (ROOT / "tests" / "sim" / "FAULTS.md").read_text()
@@ -113,34 +132,49 @@ class Tidy(unittest.TestCase):
         mute = [str(s.path) for s in sources() if s.code and not s.lines[0].startswith(("//!", "#!["))]
         self.assertEqual(mute, [])
 
-    def test_each_module_of_a_layered_crate_imports_only_earlier_layers(self) -> None:
-        for crate in map(pathlib.Path, ("core/archive/src", "ops/operations/src")):
-            with self.subTest(crate=str(crate)):
-                layers = re.findall(r"^//! \| \[?`(\w+)`", (ROOT / crate / "lib.rs").read_text(), re.MULTILINE)
-                graph = imports(crate)
-                self.assertCountEqual(layers, {module[0] for module in graph}, "the table in lib.rs must list every module")
-                found = [
-                    f"{'::'.join(module)} imports {'::'.join(target)}"
-                    for module, targets in graph.items()
-                    for target in targets
-                    if target and layers.index(target[0]) > layers.index(module[0])
-                ]
-                self.assertEqual(found, [])
+    def test_each_folder_depends_only_on_earlier_layers(self) -> None:
+        def layer(crate: str) -> int:
+            return LAYERS.index(crate.partition("/")[0])
+
+        graph = dependencies()
+        self.assertIn("core/archive", graph["restore-worker"], "dependencies are not recognized")
+        found = [f"{crate} depends on {used}" for crate in graph for used in graph[crate] if layer(used) > layer(crate)]
+        self.assertEqual(found, [])
+
+    def test_only_the_program_depends_on_the_applications(self) -> None:
+        users = {crate for crate, used in dependencies().items() if used & APPLICATIONS}
+        self.assertIn("sidecar", users)
+        self.assertEqual({crate for crate in users - APPLICATIONS if not crate.startswith("sidecar")}, set())
+
+    def test_each_module_of_archive_imports_only_earlier_layers(self) -> None:
+        crate = pathlib.Path("core/archive/src")
+        layers = re.findall(r"^//! \| \[?`(\w+)`", (ROOT / crate / "lib.rs").read_text(), re.MULTILINE)
+        graph = imports(crate)
+        self.assertCountEqual(layers, {module[0] for module in graph}, "the table in lib.rs must list every module")
+        found = [
+            f"{'::'.join(module)} imports {'::'.join(target)}"
+            for module, targets in graph.items()
+            for target in targets
+            if target and layers.index(target[0]) > layers.index(module[0])
+        ]
+        self.assertEqual(found, [])
 
     def test_no_part_of_serve_imports_its_root(self) -> None:
         graph = imports(pathlib.Path("sidecar/daemon/src"))
         self.assertIn(("serve", "stop"), graph[("serve",)], "imports are not recognized")
         self.assertEqual([module for module, targets in graph.items() if ("serve",) in targets], [])
 
-    def test_the_files_of_archive_have_no_import_cycle(self) -> None:
-        graph = imports(pathlib.Path("core/archive/src"))
-        self.assertIn(("damage",), graph[("error",)], "imports are not recognized")
-        # The root declares every module, so the use of one of its re-exports is a cycle too.
-        graph[()] = set(graph)
-        try:
-            graphlib.TopologicalSorter(graph).prepare()
-        except graphlib.CycleError as error:
-            self.fail(" imports ".join("::".join(("crate", *module)) for module in reversed(error.args[1])))
+    def test_the_files_that_read_an_archive_have_no_import_cycle(self) -> None:
+        for crate in ACYCLIC_CRATES:
+            with self.subTest(crate=crate):
+                graph = imports(pathlib.Path(crate, "src"))
+                self.assertTrue(any(graph.values()), "imports are not recognized")
+                # The root declares every module, so the use of one of its re-exports is a cycle too.
+                graph[()] = set(graph)
+                try:
+                    graphlib.TopologicalSorter(graph).prepare()
+                except graphlib.CycleError as error:
+                    self.fail(" imports ".join("::".join(("crate", *module)) for module in reversed(error.args[1])))
 
 
 if __name__ == "__main__":
