@@ -104,7 +104,9 @@ pub fn unreadable(error: ListError, storage: &SharedStorage, snapshot: &Snapshot
     }
     let time = time::line(snapshot.at);
     let what = format!("the long-term state of {time} is damaged: {}", failure.what);
-    Failure::new(Code::ArchiveDamaged, what).at(failure.place)
+    Failure::new(Code::ArchiveDamaged, what)
+        .at(failure.place)
+        .of_object(&snapshot.folder)
 }
 
 /// The key of an encrypted snapshot in an archive.
@@ -171,7 +173,9 @@ fn list_failure(error: ListError, storage: &SharedStorage, folder: &str) -> Fail
         ListError::Invalid(_) => Code::NotASnapshot,
         ListError::Storage(error) => return error.into(),
     };
-    Failure::from_error(code, &error).at(format!("{} in {}", list_path(folder), storage.uri()))
+    Failure::from_error(code, &error)
+        .at(format!("{} in {}", list_path(folder), storage.uri()))
+        .of_object(list_path(folder))
 }
 
 #[cfg(test)]

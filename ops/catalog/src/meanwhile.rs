@@ -10,7 +10,6 @@ use pitr_archive::states::STATES_DIR;
 use pitr_env::SystemClock;
 use pitr_failure::{Advice, Code, Failure, advice, command};
 use pitr_format::Ts;
-use pitr_format::object_name::{REFERRING_SNAPSHOTS_DIR, SNAPSHOTS_DIR};
 use pitr_notation::time;
 use pitr_storage::SharedStorage;
 
@@ -60,7 +59,8 @@ impl Watch {
             OutsideWindow,
         ];
         // The reader of a long-term state finds out from the index whether that was deleted.
-        let is_of_state = failure.what.contains(STATES_DIR) || failure.place.contains(STATES_DIR);
+        let object = failure.details.object.as_deref();
+        let is_of_state = object.is_some_and(|object| object.starts_with(STATES_DIR));
         if is_of_state || !may_be.contains(&failure.code) {
             return failure;
         }
@@ -111,9 +111,9 @@ impl Watch {
             );
             return Ok(Some((reason, again(""))));
         }
-        let text = format!("{} {}", failure.what, failure.place);
+        let object = failure.details.object.as_deref().unwrap_or_default();
         // Only a truncation that moves the begin of the archive removes the snapshot there.
-        let Some((at, folder)) = snapshot_in(&text).filter(|(at, _)| *at != now) else {
+        let Some((at, folder)) = folder_of(object).filter(|(at, _)| *at != now) else {
             return Ok(None);
         };
         // A truncation updates the catalog first.
@@ -131,7 +131,7 @@ impl Watch {
         let listed = snapshot_folders::objects(&self.storage).await?;
         let references =
             References::read(&self.storage, &recorded, &listed, &BTreeSet::new()).await?;
-        if references.are_in(&text) {
+        if references.contains(object) {
             return Ok(None);
         }
         let reason = format!("the snapshot of {} was removed meanwhile", time::line(at));
@@ -145,13 +145,6 @@ fn again(first: &str) -> Advice {
         command!["keep", "NAME", Archive],
         " protects a point in time from deletion while it is read"
     ]
-}
-
-/// The moment and the folder of the snapshot whose object a text names.
-fn snapshot_in(text: &str) -> Option<(Ts, String)> {
-    let dirs = [REFERRING_SNAPSHOTS_DIR, SNAPSHOTS_DIR];
-    dirs.into_iter()
-        .find_map(|dir| folder_of(&text[text.find(dir)?..]))
 }
 
 #[cfg(test)]
@@ -168,8 +161,8 @@ mod tests {
     }
 
     fn missing(object: &str) -> Failure {
-        let what = format!("damaged archive: {object}: the object is missing");
-        Failure::new(Code::ArchiveDamaged, what).effect("nothing was written")
+        let damage = pitr_archive::Damage::new(object, "the object is missing");
+        Failure::from(pitr_archive::ArchiveError::Damage(damage)).effect("nothing was written")
     }
 
     #[tokio::test]

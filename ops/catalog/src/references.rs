@@ -74,11 +74,6 @@ impl References {
         self.0.contains_key(path)
     }
 
-    /// Whether a text names one of them.
-    pub fn are_in(&self, text: &str) -> bool {
-        self.0.keys().any(|path| text.contains(&path[..]))
-    }
-
     /// Number and size of the files below these folders.
     pub fn below(&self, folders: &[String]) -> (u64, u64) {
         let is_below = |path: &str| folders.iter().any(|folder| path.starts_with(&folder[..]));

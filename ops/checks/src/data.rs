@@ -83,6 +83,7 @@ impl DataCheck {
         let what = format!("the archive is damaged: {}{others}", first.what);
         Err(Failure::new(Code::ArchiveDamaged, what)
             .at(format!("{} in {}", first.object, self.storage))
+            .of_object(&first.object)
             .effect("a restore that needs the object will fail")
             .action(advice_for(&first.object)))
     }

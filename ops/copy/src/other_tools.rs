@@ -28,6 +28,7 @@ pub(crate) async fn copy(
     if let Some(unread) = past_log.damage.first() {
         return Err(Failure::new(Code::UnsupportedArchive, &unread.what)
             .at(format!("{} in {}", unread.object, pair.source.info.uri))
+            .of_object(&unread.object)
             .effect("the log of the copy does not advance")
             .action("use a newer version, or recover the object"));
     }

@@ -52,7 +52,7 @@ async fn repair_from_source(transfer: &Transfer) -> Result<(), Failure> {
         return Ok(());
     };
     Err(Failure::new(Code::ArchiveDamaged, &damage.what)
-        .at(format!("{} in {}", damage.object, report.archive))
+        .at(format!("{} in {}", damage.object, report.archive)).of_object(&damage.object)
         .effect("the log was copied, but a restore from the copy that needs this object will fail")
         .action("recover the object from an older version of the bucket, or let the retention of the copy delete it"))
 }

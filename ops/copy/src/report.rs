@@ -65,7 +65,7 @@ impl CopyReport {
     pub fn judge(&self) -> Result<(), Failure> {
         if let Some(first) = self.lost.first() {
             return Err(Failure::new(Code::CopyIncomplete, format!("an object of the copy is damaged, and could not be copied again: {}", first.what))
-                .at(format!("{} in {}", first.object, self.copy))
+                .at(format!("{} in {}", first.object, self.copy)).of_object(&first.object)
                 .action(
                     advice!["recover it with `tikv-pitr archive repair -s COPY --from URL` from any archive that has it, and copy again. \
                  Otherwise run ", NextCommand::snapshot_create(), ", copy again, and truncate the copy up to that snapshot"],

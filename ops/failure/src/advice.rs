@@ -22,8 +22,9 @@ macro_rules! advice {
 /// What the user should do. As a string, and in JSON, its commands have placeholders.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Advice {
-    text: String,
-    /// Each with its position in `text`, in ascending order. A `Vec` would enlarge every `Result` that may hold a failure.
+    /// A `String` and a `Vec` would enlarge every `Result` that may hold a failure.
+    text: Box<str>,
+    /// Each with its position in `text`, in ascending order.
     commands: Box<[(Range<usize>, NextCommand)]>,
 }
 
@@ -38,7 +39,7 @@ impl Advice {
             }
         }
         Advice {
-            text: text.to_owned(),
+            text: text.into(),
             commands: commands.into(),
         }
     }
@@ -48,7 +49,7 @@ impl Advice {
     pub fn then(mut self, next: impl Into<Advice>) -> Self {
         let next = next.into();
         let offset = self.text.len();
-        self.text.push_str(&next.text);
+        self.text = (self.text.into_string() + &next.text).into();
 
         let mut commands = self.commands.into_vec();
         for (position, command) in next.commands {
@@ -81,7 +82,7 @@ impl Advice {
 impl From<String> for Advice {
     fn from(text: String) -> Self {
         Advice {
-            text,
+            text: text.into(),
             commands: Box::default(),
         }
     }
@@ -110,14 +111,14 @@ impl From<NextCommand> for Advice {
         let text = command.to_string();
         Advice {
             commands: Box::new([(0..text.len(), command)]),
-            text,
+            text: text.into(),
         }
     }
 }
 
 impl From<Advice> for String {
     fn from(advice: Advice) -> Self {
-        advice.text
+        advice.text.into()
     }
 }
 

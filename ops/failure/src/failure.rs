@@ -14,6 +14,7 @@ use rustix::io::Errno;
 use schemars::JsonSchema;
 use serde::Serialize;
 
+use crate::objects::object_of;
 use crate::{Advice, Code};
 
 /// Exit codes of the binary. The numbers are a promise to scripts.
@@ -63,6 +64,17 @@ pub struct Failure {
     pub effect: String,
     /// What the reader can do.
     pub action: Advice,
+    /// Boxed, because every result of the program has room for a failure.
+    pub details: Box<Details>,
+}
+
+/// The facts of a [`Failure`] on which code depends, so that none has to examine the text.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Details {
+    /// The object or folder that is missing or damaged, relative to its storage.
+    pub object: Option<String>,
+    /// Whether the action ends with the advice to resume a restore.
+    pub is_resumable: bool,
 }
 
 impl Failure {
@@ -74,11 +86,13 @@ impl Failure {
 
     /// A failure from an error and all its causes, each mentioned once.
     pub fn from_error(code: Code, error: &(dyn Error + 'static)) -> Self {
-        let mut causes = std::iter::successors(Some(error), |cause| (*cause).source())
-            .filter_map(|cause| cause.downcast_ref::<io::Error>());
+        let causes = || std::iter::successors(Some(error), |cause| (*cause).source());
+        let mut io_errors = causes().filter_map(|cause| cause.downcast_ref::<io::Error>());
         // Some libraries keep only the text of an error. Then it is mostly still true.
-        let is_out_of_files = causes.any(is_out_of_files) || lacks_files();
-        Failure::build(code, chain(error), is_out_of_files)
+        let is_out_of_files = io_errors.any(is_out_of_files) || lacks_files();
+        let mut failure = Failure::build(code, chain(error), is_out_of_files);
+        failure.details.object = causes().find_map(object_of).map(str::to_owned);
+        failure
     }
 
     /// A fault of ours, such as a worker thread that ended early.
@@ -107,6 +121,7 @@ impl Failure {
             place: String::new(),
             effect: code.page().effect.to_owned(),
             action: Advice::parse(advice.page().action),
+            details: Box::default(),
         }
     }
 
@@ -122,6 +137,13 @@ impl Failure {
         self
     }
 
+    /// Records the object that is missing or damaged. The text does not change.
+    #[must_use]
+    pub fn of_object(mut self, object: impl Into<String>) -> Self {
+        self.details.object = Some(object.into());
+        self
+    }
+
     /// Says the effect on the data more precisely than the code's page.
     #[must_use]
     pub fn effect(mut self, effect: impl Into<String>) -> Self {
@@ -133,6 +155,7 @@ impl Failure {
     #[must_use]
     pub fn action(mut self, action: impl Into<Advice>) -> Self {
         self.action = action.into();
+        self.details.is_resumable = false;
         self
     }
 

@@ -9,12 +9,15 @@ mod cluster;
 pub mod codes;
 mod failure;
 mod next_command;
+mod objects;
 pub mod restore;
 mod storage;
 
 pub use advice::Advice;
 pub use cluster::code_of_cluster;
 pub use codes::Code;
-pub use failure::{Exit, Failure, FailureBody, FailureClass, FailureDocument, chain, code_of};
+pub use failure::{
+    Details, Exit, Failure, FailureBody, FailureClass, FailureDocument, chain, code_of,
+};
 pub use next_command::{Argument, NextCommand};
 pub use storage::{code_of_cause, code_of_storage};

@@ -82,8 +82,8 @@ pub fn restore_failure(error: &RestoreError, touched: bool, written: u64) -> Fai
     let failure = partial(failure, touched, written);
     // A disk or a limit of this machine would end the next restore as well.
     if touched && *first != *code.page().action {
-        let then = advice![first, " Then ", &failure.action];
-        return failure.action(then);
+        let action = advice![first, " Then ", &failure.action];
+        return Failure { action, ..failure };
     }
     failure
 }
@@ -106,7 +106,7 @@ pub fn interrupted(touched: bool, written: u64) -> Failure {
 /// The same failure for a restore of one volume: others use the cluster, and the restore can be resumed.
 pub fn of_volume(failure: Failure, volume: &str) -> Failure {
     let mut action = failure.action.clone();
-    if action.ends_with(RESUME) {
+    if failure.details.is_resumable {
         action = action.then(", or remove the volume: `--remove-volume --yes`");
     }
     let effect = format!("the volume {volume:?} may be partially restored: do not mount it");
@@ -127,11 +127,12 @@ fn partial(failure: Failure, touched: bool, written: u64) -> Failure {
     if !touched {
         return failure.effect("nothing was written to the target");
     }
+    let effect = format!(
+        "the target may be partially restored (confirmed records: {written}): do not use it"
+    );
+    let mut failure = failure.effect(effect).action(RESUME);
+    failure.details.is_resumable = true;
     failure
-        .effect(format!(
-            "the target may be partially restored (confirmed records: {written}): do not use it"
-        ))
-        .action(RESUME)
 }
 
 #[cfg(test)]

@@ -67,9 +67,9 @@ impl From<FetchError> for Failure {
     fn from(error: FetchError) -> Self {
         match error {
             FetchError::Storage(error) => error.into(),
-            FetchError::Damage(damage) => {
-                Failure::new(Code::ArchiveDamaged, damage.what).at(damage.object)
-            }
+            FetchError::Damage(damage) => Failure::new(Code::ArchiveDamaged, damage.what)
+                .at(&damage.object)
+                .of_object(damage.object),
         }
     }
 }

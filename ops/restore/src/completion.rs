@@ -133,6 +133,7 @@ impl Completion {
             place: problem.place,
             effect: problem.effect,
             action: problem.action,
+            details: Box::default(),
         })
     }
 }

@@ -9,7 +9,6 @@ use pitr_failure::Failure;
 use pitr_reader::{CheckedState, Writing};
 use pitr_restore_worker::Progress;
 use pitr_restore_worker::restore::Versions;
-use pitr_restore_worker::target::Target;
 use pitr_tikv::cluster::Cluster;
 use schemars::JsonSchema;
 use serde::Serialize;

@@ -7,7 +7,7 @@ use pitr_cluster::import::ImportError;
 use pitr_failure::chain;
 use tokio::time::Instant;
 
-use super::stalls::is_disk_full;
+use super::store_errors::reports_full_disk;
 
 /// Fewer failures may be faults of single requests.
 const MAX_FAILURES: u32 = 3;
@@ -21,7 +21,7 @@ const RETRY_FACTOR: u32 = 10;
 /// Returns whether an upload could succeed where a fetch has failed. It does not help a store that is down or full.
 pub(super) fn cannot_fetch(error: &ImportError, elapsed: Duration) -> bool {
     match error {
-        ImportError::NotFetched { .. } => !is_disk_full(&chain(error)),
+        ImportError::NotFetched { .. } => !reports_full_disk(&chain(error)),
         ImportError::Call { .. } => elapsed >= HUNG_AFTER,
         _ => false,
     }

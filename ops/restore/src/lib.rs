@@ -43,6 +43,7 @@ mod spread_regions;
 pub mod staging;
 mod stalls;
 pub mod store_access;
+mod store_errors;
 pub mod store_space;
 pub mod target;
 mod transactions;

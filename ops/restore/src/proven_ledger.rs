@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use pitr_catalog::volumes_read::VolumesRead;
 use pitr_failure::restore::target_error;
 use pitr_failure::{Code, Exit, Failure};
-use pitr_format::{EncodedRange, Ts};
+use pitr_format::{Class, EncodedRange, Ts};
 use pitr_restore_worker::restore::{Ledger, MemoryLedger, Partition, RestoredPartition};
 use pitr_restore_worker::target::TargetError;
 use pitr_tikv::cluster::Cluster;
@@ -20,6 +20,7 @@ use tokio::time::{Instant, sleep};
 use super::proof::{Proof, ProvenRanges, Verifier, concurrent_read_backs};
 use super::stalls::{RETRY_INTERVAL, STALLED_AFTER, Stalls};
 use super::{StopSignal, juicefs_counters};
+use crate::store_errors::StoreCall;
 
 /// How long a target is waited for that cannot be read: a store may restart, or be away for a while.
 const WAIT_FOR_TARGET: Duration = Duration::from_secs(15 * 60);
@@ -234,7 +235,14 @@ impl ProvenLedger<'_> {
                     let reason = failure.one_line();
                     tracing::debug!(target: "restore_retries", reason, "the target is read again");
                     if began.elapsed() >= STALLED_AFTER {
-                        self.stalls.diagnose(self.cluster, &reason).await;
+                        let error =
+                            TargetError::new(Class::Retry, reason).caused_by(StoreCall::default());
+                        let start = partition
+                            .ranges
+                            .first()
+                            .map(|range| range.start.clone())
+                            .unwrap_or_default();
+                        self.stalls.diagnose(self.cluster, &start, &error).await;
                     }
                     sleep(RETRY_INTERVAL).await;
                 }

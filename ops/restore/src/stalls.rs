@@ -12,8 +12,11 @@ use pitr_proto::metapb::Store;
 use pitr_restore_worker::target::TargetError;
 use pitr_tikv::cluster::Cluster;
 use pitr_tikv::cluster::reachability::{self, StoreProbe};
+use serde::{Deserialize, Serialize};
 use tokio::sync::OnceCell;
 use tokio::time::{Instant, sleep};
+
+use crate::store_errors::{StoreCall, is_disk_full};
 
 /// How long a write waits for the target.
 pub(super) const TARGET_TIMEOUT: Duration = Duration::from_secs(20 * 60);
@@ -26,15 +29,15 @@ const SURVEY_LIFETIME: Duration = Duration::from_secs(10);
 /// What to do about a store that is down.
 pub(super) const STORE_DOWN_REMEDY: &str = "start the store; if it is lost, remove it with `pd-ctl store delete ID` (add a store first if \
      fewer than `max-replicas` would remain), and wait until PD has moved its replicas";
-/// How Raft, `Download`, `Upload` and the file system report a full disk. Most of them report it only as text.
-const FULL_DISK_TEXTS: [&str; 4] = [
-    "disk full",
-    "disk space is not enough",
-    "diskspacenotenough",
-    "no space left on device",
-];
-const UNREACHABLE: &str = "is unreachable";
 const WAITING: &str = "The restore keeps trying; if it stops, run the command again to resume it";
+
+/// A lasting failure.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Stall {
+    warning: String,
+    /// The store that cannot be reached, if that is the cause.
+    unreachable: Option<u64>,
+}
 
 /// The failures of one restore's calls to its target.
 #[derive(Default)]
@@ -42,7 +45,7 @@ pub(super) struct Stalls {
     /// Since when the calls for a range fail without a diagnosis, by its first key.
     failing: Mutex<BTreeMap<Bytes, Instant>>,
     /// The warnings so far, by store and cause.
-    warnings: Mutex<BTreeMap<String, String>>,
+    warnings: Mutex<BTreeMap<String, Stall>>,
     /// The last survey, and when it began.
     survey: tokio::sync::Mutex<Option<(Instant, Arc<Survey>)>>,
 }
@@ -104,14 +107,14 @@ impl Stalls {
                     return done;
                 }
             };
-            if !is_disk_full(&error.message) {
+            if !is_disk_full(&error) {
                 if error.class != Class::Permanent && self.is_due(start, Instant::now()) {
-                    self.diagnose(cluster, &error.message).await;
+                    self.diagnose(cluster, start, &error).await;
                 }
                 return Err(error);
             }
             if deadline.is_none() {
-                self.diagnose(cluster, &error.message).await;
+                self.diagnose(cluster, start, &error).await;
             }
             if Instant::now() >= *deadline.get_or_insert(Instant::now() + TARGET_TIMEOUT) {
                 let waited = humantime::format_duration(TARGET_TIMEOUT);
@@ -155,83 +158,82 @@ impl Stalls {
         survey
     }
 
-    /// Finds the cause of a lasting error, and warns of it.
-    pub async fn diagnose(&self, cluster: &Cluster, error: &str) {
+    /// Finds the cause of a lasting error in the range at `start`, and warns of it.
+    pub async fn diagnose(&self, cluster: &Cluster, start: &Bytes, error: &TargetError) {
         let survey = self.recent_survey(Survey::of(cluster)).await;
-        let (stores, named) = (&survey.stores, store_in(error));
-        let unreachable = &survey.unreachable(named).await;
-        let name = |id: Option<u64>| match stores.iter().find(|store| Some(store.id) == id) {
-            Some(store) => format!("store {} at {}", store.id, store.address),
-            None => "the target".to_owned(),
+        let call = StoreCall::of(error);
+        let called = match call {
+            Some(StoreCall { store: None, .. }) => leader_at(cluster, start).await,
+            _ => call.and_then(|call| call.store),
         };
-        let warn = |id, cause: &str, detail: &str, remedy: &str| {
-            let subject = format!("{} {cause}", name(id));
-            let warning = format!("{subject} ({detail}): {remedy}. {WAITING}");
-            self.warn_once(subject, warning);
+        let unreachable = survey.unreachable(called).await;
+        let warn = |id: Option<u64>, cause: &str, detail: &str, remedy: &str| {
+            let subject = match survey.stores.iter().find(|store| Some(store.id) == id) {
+                Some(store) => format!("store {} at {} {cause}", store.id, store.address),
+                None => format!("the target {cause}"),
+            };
+            let stall = Stall {
+                warning: format!("{subject} ({detail}): {remedy}. {WAITING}"),
+                unreachable: id.filter(|id| unreachable.contains_key(id)),
+            };
+            self.record(subject, stall);
         };
+
         if is_disk_full(error) {
-            return warn(
-                named,
-                "is out of disk space",
-                error,
-                "free space on its disk, or enlarge it",
-            );
+            let remedy = "free space on its disk, or enlarge it";
+            return warn(called, "is out of disk space", &error.message, remedy);
         }
-        for (id, why) in unreachable {
-            warn(Some(*id), UNREACHABLE, why, STORE_DOWN_REMEDY);
+        for (id, why) in &unreachable {
+            warn(Some(*id), "is unreachable", why, STORE_DOWN_REMEDY);
         }
         if unreachable.is_empty() {
-            warn(named, "keeps failing requests", error, remedy_for(error));
+            let remedy = if call.is_some_and(|call| call.is_fetch) {
+                "check its log and its access to the storage; with `--send-snapshot` and without `--staging`, it needs none"
+            } else {
+                "check its log and its load"
+            };
+            warn(called, "keeps failing requests", &error.message, remedy);
         }
     }
 
     /// Logs the first warning about a subject.
     pub fn warn_once(&self, subject: String, warning: String) {
+        self.record(
+            subject,
+            Stall {
+                warning,
+                unreachable: None,
+            },
+        );
+    }
+
+    /// Logs the first stall of a subject.
+    pub fn record(&self, subject: String, stall: Stall) {
         if let Entry::Vacant(entry) = self.warnings.lock().entry(subject) {
-            tracing::warn!("{warning}");
-            entry.insert(warning);
+            tracing::warn!("{}", stall.warning);
+            entry.insert(stall);
         }
     }
 
-    /// Returns whether a worker's new warning is about a store that this process can reach.
-    pub async fn is_only_of_worker(&self, cluster: &Cluster, subject: &str) -> bool {
-        if !subject.ends_with(UNREACHABLE) || self.warnings.lock().contains_key(subject) {
+    /// Returns whether a worker's new stall is about a store that this process can reach.
+    pub async fn is_only_of_worker(&self, cluster: &Cluster, subject: &str, stall: &Stall) -> bool {
+        if stall.unreachable.is_none() || self.warnings.lock().contains_key(subject) {
             return false;
         }
         let mut stores = cluster.tikv_stores().await.unwrap_or_default();
-        stores.retain(|store| Some(store.id) == store_in(subject));
+        stores.retain(|store| Some(store.id) == stall.unreachable);
         !stores.is_empty() && reachability::find_unreachable(&stores).await.is_empty()
     }
 
-    /// The warnings so far, by subject.
-    pub fn warnings(&self) -> BTreeMap<String, String> {
+    /// The stalls so far, by subject.
+    pub fn warnings(&self) -> BTreeMap<String, Stall> {
         self.warnings.lock().clone()
     }
 }
 
-fn remedy_for(error: &str) -> &'static str {
-    if error.contains("could not fetch a file") || error.contains("Download") {
-        "check its log and its access to the storage; with `--send-snapshot` and without `--staging`, it needs none"
-    } else {
-        "check its log and its load"
-    }
-}
-
-/// Only errors of a store count: the staging storage can be full too.
-pub(super) fn is_disk_full(error: &str) -> bool {
-    let message = error.to_ascii_lowercase();
-    let [reported_by_tikv @ .., of_any_disk] = FULL_DISK_TEXTS;
-    reported_by_tikv.iter().any(|text| message.contains(text))
-        || (message.contains(of_any_disk) && store_in(error).is_some())
-}
-
-/// The id of the first store that a message names.
-fn store_in(message: &str) -> Option<u64> {
-    let (_, rest) = message.split_once("store ")?;
-    rest.split(|c: char| !c.is_ascii_digit())
-        .next()?
-        .parse()
-        .ok()
+async fn leader_at(cluster: &Cluster, key: &[u8]) -> Option<u64> {
+    let region = cluster.pd.region_of(key).await.ok()?;
+    Some(region.leader?.store_id)
 }
 
 #[cfg(test)]
@@ -239,7 +241,6 @@ mod tests {
     use std::cell::Cell;
 
     use futures::future::join_all;
-    use pitr_cluster::import::ImportError;
     use tokio::net::TcpSocket;
 
     use super::*;
@@ -279,44 +280,6 @@ mod tests {
         let found = survey.unreachable(Some(4)).await;
         assert_eq!(found.into_keys().collect::<Vec<_>>(), [4, 9]);
         assert_eq!(survey.unreachable(None).await.len(), 10);
-    }
-
-    #[test]
-    fn a_full_store_is_recognized_in_every_form() {
-        for error in [
-            "MultiIngest on store 4 for region 2: disk full",
-            "Upload on store 4: Unknown: DiskSpaceNotEnough",
-            "Upload on store 4: Unknown: Io(No space left on device)",
-            "store 4 could not fetch a file: TiKV disk space is not enough.",
-        ] {
-            assert!(is_disk_full(error), "{error}");
-            assert_eq!(store_in(error), Some(4));
-        }
-        assert!(!is_disk_full("Upload on store 4: server is busy"));
-        assert!(!is_disk_full(
-            "cannot write /staging/1.sst: No space left on device"
-        ));
-    }
-
-    #[test]
-    fn a_store_that_cannot_download_is_not_called_overloaded() {
-        let not_fetched = ImportError::NotFetched {
-            store_id: 4,
-            text: "403".to_owned(),
-        };
-        let hung = ImportError::Call {
-            call: "Download",
-            store_id: 4,
-            text: "no answer in time".to_owned(),
-            class: Class::Retry,
-        };
-        for error in [not_fetched, hung] {
-            assert!(
-                remedy_for(&error.to_string()).contains("--staging"),
-                "{error}"
-            );
-        }
-        assert!(remedy_for("Upload on store 4: server is busy").contains("load"));
     }
 
     #[test]

@@ -22,6 +22,8 @@ use prost::Message;
 use tokio::time::timeout;
 use uuid::Uuid;
 
+use crate::store_errors;
+
 /// How long a store may take for its first answer.
 const FIRST_ANSWER: Duration = Duration::from_secs(60);
 
@@ -135,7 +137,7 @@ impl StoreAccess {
 
     /// The same as the error of a restore.
     pub(super) fn refused(&self, error: &ImportError) -> TargetError {
-        TargetError::new(error.class(), self.describe(error)).after(error.wait())
+        store_errors::of_import(error, self.describe(error))
     }
 
     /// Asks for the records of an object up to `until`. The store writes them to a new file, with its own filters and properties.

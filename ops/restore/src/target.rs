@@ -40,6 +40,7 @@ use super::stalls::{RETRY_INTERVAL, Stalls, TARGET_TIMEOUT};
 use super::store_access::sst_meta;
 use super::workers::connection::Connection;
 use super::{balance, checks, transactions};
+use crate::store_errors;
 
 /// Files of a snapshot that are ingested together. Small regions have small ones.
 const FILES_OF_AN_INGEST: usize = 32;
@@ -412,7 +413,7 @@ async fn checksum(path: &Path) -> std::io::Result<u32> {
 }
 
 fn refused(error: ImportError) -> TargetError {
-    TargetError::new(error.class(), chain(&error)).after(error.wait())
+    store_errors::of_import(&error, chain(&error))
 }
 
 #[cfg(test)]

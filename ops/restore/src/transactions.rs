@@ -12,6 +12,8 @@ use pitr_tikv::cluster::Cluster;
 use pitr_tikv::tikv_version::has_unsafe_ingest;
 use pitr_tikv::tikv_version::table::UNSAFE_INGEST;
 
+use crate::store_errors::StoreCall;
+
 /// Each chunk of versions becomes one transaction, which is one Raft entry.
 pub const INPUT: VersionInput = VersionInput {
     max_keys: 2048,
@@ -47,5 +49,7 @@ pub async fn write(cluster: &Cluster, versions: &[KeyVersion]) -> Result<(), Tar
         .filter_map(|version| Some((version.key.clone(), version.value.clone()?)))
         .collect();
     let written = cluster.kv().put_restored(&pairs).await;
-    written.map_err(|error| TargetError::new(error.class(), chain(&error)))
+    written.map_err(|error| {
+        TargetError::new(error.class(), chain(&error)).caused_by(StoreCall::default())
+    })
 }

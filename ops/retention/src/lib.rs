@@ -496,6 +496,7 @@ async fn refuse_unread(archive: &Archive) -> Result<(), Failure> {
         None => Ok(()),
         Some(unread) => Err(Failure::new(Code::UnsupportedArchive, &unread.what)
             .at(format!("{} in {}", unread.object, archive.info.uri))
+            .of_object(&unread.object)
             .effect("nothing was removed")
             .action("use a newer version, or `br log truncate` of the version that wrote it")),
     }

@@ -367,6 +367,7 @@ impl Export {
             let what = format!("{from}: its SHA-256 does not match the file list of the snapshot");
             return Err(Failure::new(Code::ArchiveDamaged, what)
                 .at(self.archive.storage().uri())
+                .of_object(&from)
                 .effect("the copy is not finished")
                 .action(advice![
                     "recover the object with ",

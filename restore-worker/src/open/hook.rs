@@ -1,4 +1,4 @@
-//! Lets the caller of [`open`](crate::open::proof::open) add facts and caches. No method decides what can be read.
+//! Lets the caller of [`open`](crate::open::open) add facts and caches. No method decides what can be read.
 
 use async_trait::async_trait;
 use pitr_archive::inventory::{Inventory, Query};

@@ -1,4 +1,4 @@
-//! Opens the [`State`](crate::state::State) of an archive at a point in time. Embedders and all commands use the one function [`open`].
+//! Opens the [`State`](crate::State) of an archive at a point in time. Embedders and all commands use the one function [`open`].
 //!
 //! 1. [`choose`] resolves the time of a [`Request`], and opens the snapshot that the verdict prefers.
 //! 2. [`open`] plans and proves the log since then, and tries another snapshot if that log has a gap.

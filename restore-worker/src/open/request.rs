@@ -12,7 +12,7 @@ use super::error::OpenError;
 use crate::base::Base;
 use crate::sst::Tables;
 
-/// The arguments of [`open`](crate::open::proof::open).
+/// The arguments of [`open`](crate::open::open).
 #[derive(Clone)]
 pub struct Request {
     /// The point in time.

@@ -62,7 +62,7 @@ impl PartitionIndex {
         })
     }
 
-    /// Prepares a stored result of [`index_for_lookups`](crate::restore::driver::SharedRestore::index_for_lookups) for reading by block again.
+    /// Prepares a stored result of [`index_for_lookups`](crate::restore::SharedRestore::index_for_lookups) for reading by block again.
     pub async fn open_blocks(&mut self, base: Option<&Base>, options: &RestoreOptions) {
         self.blocks = SnapshotBlocks::open(base, options).await;
     }

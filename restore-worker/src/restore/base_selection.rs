@@ -2,7 +2,6 @@
 
 use std::path::PathBuf;
 
-use futures::StreamExt;
 use pitr_archive::damage::Damage;
 use pitr_format::{Cf, EncodedRange, Ts};
 use pitr_proto::backup::File;

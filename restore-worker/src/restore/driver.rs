@@ -25,7 +25,7 @@ use crate::restore::shares::Division;
 use crate::restore::{base_files, room, trimmed_base, upload};
 use crate::target::Target;
 
-/// What [`restore`] reads. A reference to a [`State`](crate::state::State), or to the result of [`plan`](pitr_archive::plan::plan()), converts into it.
+/// What [`restore`] reads. A reference to a [`State`](crate::State), or to the result of [`plan`](pitr_archive::plan::plan()), converts into it.
 #[derive(Clone, Copy)]
 pub struct RestoreSource<'a> {
     /// The snapshot at which the window of the plan begins; `None` if the log has everything.

@@ -14,7 +14,7 @@ use crate::target::TargetError;
 /// The smallest budget that a restore works with.
 pub const MIN_MEMORY: u64 = 16 << 20;
 
-/// Why a restore stopped. [`Progress::target_touched`] says whether the target may have a part of the records.
+/// Why a restore stopped. [`Progress::target_touched`](crate::Progress::target_touched) says whether the target may have a part of the records.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum RestoreError {

@@ -140,7 +140,7 @@ impl fmt::Display for Report {
     }
 }
 
-/// What a [`SharedRestore`] did.
+/// What a [`SharedRestore`](super::SharedRestore) did.
 #[derive(Clone, Debug, Default)]
 pub struct Outcome {
     /// Numbers and digests.

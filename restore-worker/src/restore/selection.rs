@@ -3,7 +3,6 @@
 use std::path::Path;
 
 use bytes::Bytes;
-use futures::{StreamExt, TryStreamExt};
 use pitr_archive::compacted::is_table;
 use pitr_archive::compacted::table::{Part, Table};
 use pitr_archive::damage::Damage;

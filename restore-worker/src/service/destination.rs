@@ -1,4 +1,4 @@
-//! Where the import service writes. Every [`ImportHost`] is a destination; implement [`Destination`] itself for a store whose engine is in
+//! Where the import service writes. Every [`ImportHost`](super::ImportHost) is a destination; implement [`Destination`] itself for a store whose engine is in
 //! another process.
 
 use std::path::PathBuf;

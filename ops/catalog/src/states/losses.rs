@@ -58,6 +58,7 @@ pub fn check(archive: &Archive, index: &Index) -> Result<(), Failure> {
     );
     Err(Failure::new(Code::ArchiveDamaged, what)
         .at(format!("{STATES_DIR} in {}", archive.info.uri))
+        .of_object(STATES_DIR)
         .action(advice(&first.to_string())))
 }
 

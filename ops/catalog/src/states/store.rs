@@ -37,6 +37,7 @@ pub async fn read(storage: &SharedStorage) -> Result<Index, Failure> {
         Err(ArchiveError::Damage(damage)) if !damage.is_newer() => {
             return Err(Failure::new(Code::ArchiveDamaged, damage.what)
                 .at(format!("{} in {}", damage.object, storage.uri()))
+                .of_object(&damage.object)
                 .action(rebuild_advice()));
         }
         read => read?,

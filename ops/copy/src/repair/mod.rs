@@ -78,9 +78,11 @@ impl RepairReport {
         let failure = match (self.unrepaired.first(), self.repaired.first(), &self.gap) {
             (Some(first), ..) => Failure::new(Code::ArchiveDamaged, &first.what)
                 .at(format!("{} in {}", first.object, self.archive))
+                .of_object(&first.object)
                 .action(advice),
             (None, Some(first), _) if !self.done => Failure::new(Code::ArchiveDamaged, &first.what)
                 .at(format!("{} in {}", first.object, self.archive))
+                .of_object(&first.object)
                 .action("run the command again without `--dry-run`"),
             (None, _, Some(gap)) => Failure::new(Code::ArchiveIncomplete, gap)
                 .at(&self.archive)

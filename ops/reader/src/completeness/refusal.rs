@@ -31,6 +31,7 @@ impl LogProof {
             Cause::Damaged(damage) if damage.is_foreign() => {
                 failure.action("delete the object, and run the command again")
             }
+            Cause::Damaged(damage) => failure.of_object(&damage.object),
             _ => failure,
         })
     }

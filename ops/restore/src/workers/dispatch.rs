@@ -22,6 +22,7 @@ use super::{WorkerProgress, WorkerReport, discovery};
 use crate::Options;
 use crate::proven_ledger::ProvenLedger;
 use crate::registration::Registration;
+use crate::stalls::Stall;
 use crate::target::ClusterTarget;
 
 /// The restore that workers help with.
@@ -332,18 +333,18 @@ impl<'a> Dispatcher<'a> {
         }
     }
 
-    async fn report_stalls(&mut self, worker: usize, stalls: BTreeMap<String, String>) {
+    async fn report_stalls(&mut self, worker: usize, stalls: BTreeMap<String, Stall>) {
         let ledger = self.restore.ledger;
-        for (subject, warning) in stalls {
+        for (subject, stall) in stalls {
             if ledger
                 .stalls
-                .is_only_of_worker(ledger.cluster, &subject)
+                .is_only_of_worker(ledger.cluster, &subject, &stall)
                 .await
             {
                 let reason = format!("{subject} from there; check the network and the firewall");
                 return self.fail(worker, &reason, false).await;
             }
-            ledger.stalls.warn_once(subject, warning);
+            ledger.stalls.record(subject, stall);
         }
     }
 

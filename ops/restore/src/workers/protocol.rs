@@ -26,6 +26,7 @@ use tonic::{Request, Status, Streaming};
 
 use crate::ledger::Done;
 use crate::proof::Method;
+use crate::stalls::Stall;
 
 pub(super) const SERVICE: &str = "tikv_pitr.RestoreWorker";
 pub(super) const METHOD: &str = "/tikv_pitr.RestoreWorker/Help";
@@ -82,7 +83,7 @@ pub(crate) enum FromWorker {
     },
     /// With the warnings about stores that block its writes, by subject.
     Heartbeat {
-        stalls: BTreeMap<String, String>,
+        stalls: BTreeMap<String, Stall>,
     },
     /// The target no longer has this partition of an earlier run, so it is in the backlog again.
     Reopened(usize),

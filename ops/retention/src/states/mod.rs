@@ -128,6 +128,7 @@ pub async fn verify_in_log(
         let exact = time::argument(at);
         return Err(Failure::new(Code::ArchiveDamaged, what)
             .at(format!("{} in {}", damage.object, timeline.info().uri))
+            .of_object(&damage.object)
             .effect("restores depend on the log, which still has this time")
             .action(advice![
                 "create the state again with ",

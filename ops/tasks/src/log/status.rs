@@ -5,7 +5,6 @@ use std::fmt;
 use std::ops::{Deref, DerefMut};
 use std::time::Duration;
 
-use futures::TryFutureExt;
 use futures::stream::{StreamExt, TryStreamExt, iter};
 use pitr_archive::open::{Archive, ArchiveInfo};
 use pitr_authority::archive_identity;
