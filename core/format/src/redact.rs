@@ -21,6 +21,9 @@ const PUBLIC_OPTIONS: [&str; 17] = [
     "storage-class",
 ];
 
+/// The options of a metadata URL of JuiceFS: paths, names and an interval.
+const JUICEFS_OPTIONS: [&str; 5] = ["ca", "cert", "gc-interval", "key", "verify-cn"];
+
 /// Returns whether an option of a URL may be shown. `name` and `value` are decoded.
 pub fn is_public_option(name: &str, value: &str) -> bool {
     let name = name.to_ascii_lowercase().replace('_', "-");
@@ -34,11 +37,18 @@ pub fn is_public_option(name: &str, value: &str) -> bool {
     PUBLIC_OPTIONS.contains(&name.as_str()) && !may_have_secret
 }
 
+/// Splits a text after its scheme. A mistyped URL may lack one, although an option has a URL as its value.
+fn split_scheme(text: &str) -> (&str, &str) {
+    let end = text
+        .find("://")
+        .filter(|end| !text[..*end].contains(['?', '@']));
+    text.split_at(end.map_or(0, |end| end + 3))
+}
+
 /// Returns the secrets in a text that was meant to be a URL, each with its replacement. The text need not be valid.
 pub fn secrets_in(text: &str) -> Vec<(String, String)> {
     let mut secrets = Vec::new();
-    // A mistyped URL may lack its scheme, and then has no user part.
-    let (scheme, rest) = text.split_once("://").unwrap_or(("", text));
+    let (scheme, rest) = split_scheme(text);
     let (place, query) = rest.split_once('?').unwrap_or((rest, ""));
     // A password may contain a question mark. In a query, an at sign follows an equals sign.
     let has_query = query
@@ -51,15 +61,12 @@ pub fn secrets_in(text: &str) -> Vec<(String, String)> {
             secrets.push((format!("{user}@"), "redacted@".to_owned()));
         }
     }
-    // The metadata URLs of JuiceFS have only paths and intervals as options.
-    if scheme.ends_with("tikv") {
-        return secrets;
-    }
     for option in query.split('&') {
         let Some((name, value)) = option.split_once('=') else {
             continue;
         };
-        if value.is_empty() || is_public_option(name, value) {
+        let is_of_juicefs = scheme.ends_with("tikv://") && JUICEFS_OPTIONS.contains(&name);
+        if value.is_empty() || is_of_juicefs || is_public_option(name, value) {
             continue;
         }
         secrets.push((option.to_owned(), format!("{name}=redacted")));
@@ -73,7 +80,7 @@ pub fn secrets_in(text: &str) -> Vec<(String, String)> {
 
 /// Returns an address without its user part and its query. A password may contain anything, so it ends only at the last `@`.
 pub fn redact_address(address: &str) -> String {
-    let (scheme, rest) = address.split_at(address.find("://").map_or(0, |at| at + 3));
+    let (scheme, rest) = split_scheme(address);
     let (user, rest) = match rest.rsplit_once('@') {
         // The at sign is in a query, or a password has these characters. Nothing after it is known to be the host.
         Some((before, _)) if before.contains('?') && before.contains('=') => ("redacted", ""),
@@ -94,6 +101,8 @@ mod tests {
     fn an_address_shows_neither_a_password_nor_a_query() {
         for (address, shown) in [
             ("pd:2379", "pd:2379"),
+            ("s3:/b?secret-access-key=s&endpoint=http://h", "s3:/b?…"),
+            ("root:s@pd,http://pd", "redacted@pd,http://pd"),
             ("http://a@b:1/x@y", "http://redacted@y"),
             ("http://root:a?b@pd:2379", "http://redacted@pd:2379"),
             ("s3://bucket?secret-access-key=s", "s3://bucket?…"),

@@ -45,6 +45,11 @@ mod tests {
                 "azure://c?sas-token=redacted&sig=redacted",
             ),
             ("tikv://pd/v?key=/k.pem", "tikv://pd/v?key=/k.pem"),
+            ("tikv://pd/v?password=s", "tikv://pd/v?password=redacted"),
+            (
+                "s3:/b?access-key=k&endpoint=http://h",
+                "s3:/b?access-key=redacted&endpoint=http://h",
+            ),
             ("s3:/b?session-token=t", "s3:/b?session-token=redacted"),
             (
                 "s3://b?region=r;secret-access-key=s",
