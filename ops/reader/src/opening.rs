@@ -364,6 +364,11 @@ impl<'a> Opener<'a> {
 
 #[async_trait]
 impl Hook for Opener<'_> {
+    // A timeline refuses an archive of ours that has lost the record.
+    fn assumes_ranges_of_br(&self) -> bool {
+        true
+    }
+
     fn tables(&self) -> Tables {
         self.source.timeline.tables.clone()
     }

@@ -154,21 +154,25 @@ impl Golden {
 
     /// What a scan of the real store gave.
     pub fn scan(&self, name: &str) -> Pairs {
-        let mut text = String::new();
-        let file = std::fs::File::open(self.source.join(name)).unwrap();
-        flate2::read::GzDecoder::new(file)
-            .read_to_string(&mut text)
-            .unwrap();
-        text.lines()
-            .map(|line| {
-                let (key, value) = line.split_once('\t').unwrap();
-                (hex::decode(key).unwrap(), hex::decode(value).unwrap())
-            })
-            .collect()
+        read_scan(&self.source.join(name))
     }
 }
 
-fn copy(from: &Path, to: &Path) {
+pub fn read_scan(path: &Path) -> Pairs {
+    let mut text = String::new();
+    let file = std::fs::File::open(path).unwrap();
+    flate2::read::GzDecoder::new(file)
+        .read_to_string(&mut text)
+        .unwrap();
+    text.lines()
+        .map(|line| {
+            let (key, value) = line.split_once('\t').unwrap();
+            (hex::decode(key).unwrap(), hex::decode(value).unwrap())
+        })
+        .collect()
+}
+
+pub fn copy(from: &Path, to: &Path) {
     std::fs::create_dir_all(to).unwrap();
     for entry in std::fs::read_dir(from).unwrap() {
         let entry = entry.unwrap();

@@ -4,10 +4,11 @@ use std::error::Error;
 use std::time::Duration;
 
 use pitr_encryption::{Keys, MasterKey};
+use pitr_format::backup_meta::{self, LogBackupMeta};
 use pitr_format::key::data_key;
 use pitr_format::object_name::{BACKUP_META, EMBEDDED_WRITER, META_DIR, checkpoint_path};
 use pitr_format::write_cf::WriteRecord;
-use pitr_format::{Cf, EncodedKey, OpKind, RecordBatch};
+use pitr_format::{Cf, EncodedKey, OpKind, RecordBatch, snapshot_meta};
 use pitr_observer::metrics::{self, Registry};
 use pitr_observer::{Env, Log, LogError, Ts, open_url};
 use pitr_restore_worker::sst::Tables;
@@ -16,7 +17,7 @@ use pitr_restore_worker::{Archive, PlanError, State, verify};
 use pitr_storage::SharedStorage;
 use pitr_storage::fault::{Call, Fault, FaultPlan, FaultyStorage, Rule, When};
 
-use crate::golden::{Golden, Local, Pairs};
+use crate::golden::{self, Golden, Local, Pairs};
 
 const START: Ts = Ts::new(1);
 const MEMORY: u64 = 8 << 20;
@@ -124,7 +125,7 @@ async fn every_time_is_restored_across_restarts() {
 }
 
 #[tokio::test]
-async fn a_missing_or_truncated_object_is_an_error() {
+async fn a_missing_or_truncated_object_never_changes_the_data() {
     let (storage, mut log) = create().await;
     for n in 1..=3 {
         commit(&mut log, [n]).await;
@@ -145,7 +146,13 @@ async fn a_missing_or_truncated_object_is_an_error() {
             .put(&object.path, bytes.slice(..bytes.len() / 2).into())
             .await
             .unwrap();
-        assert!(read(&storage, time(3)).await.is_err(), "{object:?}");
+        let truncated = read(&storage, time(3)).await;
+        if object.path == checkpoint_path(1) {
+            // The metas prove a fixed time without it.
+            assert_eq!(truncated.unwrap(), expected(3));
+        } else {
+            assert!(truncated.is_err(), "{object:?}");
+        }
         storage.put(&object.path, bytes.into()).await.unwrap();
     }
     assert_eq!(read(&storage, time(3)).await.unwrap(), expected(3));
@@ -482,4 +489,35 @@ async fn a_lost_meta_is_a_gap_and_not_a_damaged_object() {
     assert!(!report.is_sound());
     assert_eq!(report.problems, []);
     assert_eq!(report.gap.unwrap().cause, Cause::Missing);
+}
+
+#[tokio::test]
+async fn an_archive_without_a_record_of_its_ranges_has_all_keys_of_its_snapshot() {
+    let recorded = golden::folder("txn-snapshot");
+    let list = std::fs::read(recorded.join("archive").join(BACKUP_META)).unwrap();
+    let snapshot = snapshot_meta::decode(&list).unwrap();
+    let root = tempfile::tempdir().unwrap();
+    let folder = root.path().join(format!("bases/{}", snapshot.ts));
+    golden::copy(&recorded.join("archive"), &folder);
+    let storage = open_url(&format!("local://{}", root.path().display())).unwrap();
+    let head = backup_meta::encode(&LogBackupMeta {
+        cluster_id: snapshot.cluster_id,
+        cluster_version: snapshot.cluster_version,
+        start_ts: snapshot.ts,
+        backup_schema_version: backup_meta::SCHEMA_VERSION,
+    });
+    storage.put(BACKUP_META, head.into()).await.unwrap();
+    let checkpoint = snapshot.ts.get().to_le_bytes().to_vec();
+    storage
+        .put(&checkpoint_path(1), checkpoint.into())
+        .await
+        .unwrap();
+    let expected = golden::read_scan(&recorded.join("scan.tsv.gz"));
+    assert!(expected.keys().any(|key| !matches!(key[0], b'm' | b't')));
+
+    let archive = Archive::open(storage, Default::default()).await.unwrap();
+    let temp = tempfile::tempdir().unwrap();
+    let state = State::at(&archive, snapshot.ts, temp.path()).await.unwrap();
+
+    assert!(pairs(&state).await.unwrap() == expected);
 }
