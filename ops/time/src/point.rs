@@ -186,6 +186,10 @@ fn read_single(given: &str, here: &Here) -> Result<(Point, bool), TimeError> {
     }
     let (at, is_open) = wall_clock::read(given, here)?;
     let ms = u64::try_from(at.as_millisecond()).map_err(|_| unknown(given))?;
+    // A later time would overflow its TSO, and so stand for an earlier one.
+    if ms > Ts::MAX.physical_ms() {
+        return Err(unknown(given));
+    }
     Ok((Point::Instant(ms), is_open))
 }
 
@@ -609,5 +613,11 @@ mod tests {
                 "{example}"
             );
         }
+    }
+
+    #[test]
+    fn a_time_beyond_the_last_tso_is_refused() {
+        assert!(Point::parse("4199-01-01T00:00:00Z").is_ok());
+        assert!(Point::parse("4256-11-22T00:00:00Z").is_err());
     }
 }
