@@ -18,8 +18,8 @@ from interop.launchers.programs import program
 from interop.launchers.tikv_stores import server
 
 REGIONS, VALUE_BYTES, STORES = 12, 1 << 20, 3
-# More partitions than the workers take at once, so that some are left when the first one is done.
-VALUES_PER_REGION = 5
+# More partitions than the workers take at once, so that some are left after each kill.
+VALUES_PER_REGION = 10
 WAIT_SECONDS = 420
 
 
@@ -65,7 +65,7 @@ class SpreadRestores(unittest.TestCase):
     def digest(self, pd: str, ts: int) -> str:
         return str(json.loads(self.place.tikv_pitr("verify", "scan", "-u", pd, "--at", ts, "--json"))["digest"])
 
-    def test_a_store_that_is_down_is_named_and_a_killed_worker_is_replaced(self) -> None:
+    def test_a_store_that_is_down_is_named_and_a_killed_command_and_worker_are_replaced(self) -> None:
         ts, expected = self.write_archive()
         pd = RealPd(self.place, "target").start().addr
         stores = [SmallTikv(self.place, f"tikv-{number}", pd).start() for number in range(STORES)]
@@ -84,15 +84,27 @@ class SpreadRestores(unittest.TestCase):
         stores[-1].start()
 
         workers = [RestoreWorker(self.place, pd, store.store, self.archive) for store in stores]
-        restore = subprocess.Popen(command, stdout=subprocess.PIPE)
-        self.place.processes.append(restore)
 
-        def is_writing() -> bool:
-            self.assertIsNone(restore.poll())
+        def partitions_done() -> int:
             status = self.place.tikv_pitr("restore", "status", "-u", pd, "--json", ends=(0, 10))
-            return bool(status and json.loads(status)["partitions_done"])
+            return int(json.loads(status)["partitions_done"]) if status else 0
 
-        wait_until("a partition is restored", WAIT_SECONDS, is_writing)
+        def start_and_await_progress() -> subprocess.Popen[bytes]:
+            before = partitions_done()
+            process = subprocess.Popen(command, stdout=subprocess.PIPE)
+            self.place.processes.append(process)
+
+            def has_progressed() -> bool:
+                self.assertIsNone(process.poll())
+                return partitions_done() > before
+
+            wait_until("a partition is restored", WAIT_SECONDS, has_progressed)
+            return process
+
+        killed = start_and_await_progress()
+        killed.kill()
+        killed.communicate()
+        restore = start_and_await_progress()
         workers[0].kill()
         report = json.loads(restore.communicate(timeout=WAIT_SECONDS)[0])
         self.assertEqual((restore.returncode, report["verified"], is_by_workers(report)), (0, True, True), report)

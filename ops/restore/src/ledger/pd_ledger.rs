@@ -243,6 +243,9 @@ impl<'a> PdLedger<'a> {
     }
 
     async fn next(&self, most: usize) -> Result<Vec<usize>, Failure> {
+        if let Some(worker) = &self.worker {
+            worker.command.wait_to_take().await;
+        }
         let limit = self.worker.as_ref().map(|worker| worker.start.max_taken);
         let most = limit.map_or(most, |limit| limit.min(most));
         let mut is_waiting = false;

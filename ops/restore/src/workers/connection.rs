@@ -13,6 +13,7 @@ pub(crate) struct Connection {
     asked: OnceCell<()>,
     /// Whether the worker is known to read the same data as the command.
     has_joined: AtomicBool,
+    has_taken: AtomicBool,
 }
 
 impl Connection {
@@ -22,6 +23,7 @@ impl Connection {
             may_write: watch::Sender::new(false),
             asked: OnceCell::new(),
             has_joined: AtomicBool::new(false),
+            has_taken: AtomicBool::new(false),
         }
     }
 
@@ -61,6 +63,14 @@ impl Connection {
         self.asked.get_or_init(ask).await;
         // The sender is a field of `self`, so this cannot fail.
         let _ = self.may_write.subscribe().wait_for(|may| *may).await;
+    }
+
+    /// Waits until the worker may take partitions. The command allows the first write when all that are taken have been read, so a
+    /// worker that has read its first ones must not add unread ones before then.
+    pub async fn wait_to_take(&self) {
+        if self.has_taken.swap(true, Relaxed) {
+            self.wait_for_permission().await;
+        }
     }
 
     pub fn allow_writing(&self) {
