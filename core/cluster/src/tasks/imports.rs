@@ -125,8 +125,7 @@ impl RestoreKey {
             let own = found.iter().find(|kv| kv.key == key);
             created = own.map_or(0, |own| own.create_revision);
         }
-        // A new lease would hide that others may have come in between.
-        let renewal = tokio::spawn(lease.clone().keep_alive(RENEW_EVERY));
+        let renewal = tokio::spawn(renew(lease.clone()));
         Ok(Ok(RestoreKey {
             key: LeasedKey::existing(lease, key, created),
             shared,
@@ -156,6 +155,15 @@ impl Drop for RestoreKey {
     fn drop(&mut self) {
         self.renewal.abort();
     }
+}
+
+/// Keeps the lease alive until it has ended. A new one would hide that others may have come in between.
+async fn renew(mut lease: Lease) {
+    // A slow registration has used up a part of its time.
+    if let Err(error) = lease.renew().await {
+        tracing::warn!(%error, "the lease of the restore was not renewed");
+    }
+    lease.keep_alive(RENEW_EVERY).await;
 }
 
 async fn end(lease: &Lease) {
