@@ -28,7 +28,8 @@ class Install(unittest.TestCase):
         # In a shared folder cargo takes what another checkout or commit left for its own, because it expects no changes below its
         # home. Another number of code units per commit, which changes nothing else, keeps them apart.
         units = 1000 + int(head[:7], 16)
-        crates = [path.parent.name for path in sorted([*ROOT.glob("*/Cargo.toml"), *ROOT.glob("crates/*/Cargo.toml"), *ROOT.glob("app/*/Cargo.toml")])]
+        patterns = "*", "core/*", "observer/*", "ops/*", "sidecar/*"
+        crates = sorted(path.parent.name for pattern in patterns for path in ROOT.glob(f"{pattern}/Cargo.toml"))
         quick = f"codegen-units = {units}", "opt-level = 0", "debug = false"
         settings = [f'profile.dev.package."pitr-{crate}".{setting}' for crate in crates for setting in quick]
         # Only what is compiled on the way is shared. The program would replace the one that other tests are running.

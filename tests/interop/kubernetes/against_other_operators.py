@@ -42,7 +42,8 @@ class OtherOperators(unittest.TestCase):
     def test_the_sidecars_match_the_schemas_of_tidb_operator(self) -> None:
         for version in ("1.6", "2.0"):
             with self.subTest(version=version):
-                manifest, create = f"packaging/tidb-operator/sidecars-{version}.yaml", "kubectl create --validate=strict --dry-run=server -f -"
+                manifest = f"deploy/packaging/tidb-operator/sidecars-{version}.yaml"
+                create = "kubectl create --validate=strict --dry-run=server -f -"
                 self.succeed(f"{create} <{manifest}")
                 # The schema reaches into the container.
                 self.assertIn("unknown field", self.server.run(f"sed s/mountPath/mountedAt/ {manifest} | {create}").stderr)
