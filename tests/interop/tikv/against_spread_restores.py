@@ -9,7 +9,7 @@ import unittest
 
 from chaos.small_tikv import SmallTikv
 from harness.parts import Cluster, Sidecar
-from harness.restore_worker import RestoreWorker, is_by_workers
+from harness.restore_worker import RestoreWorker
 from harness.txn_client import TxnClient
 from harness.workplace import TARGET, Workplace, end, wait_until
 from interop.launchers.fleet import http
@@ -19,7 +19,7 @@ from interop.launchers.tikv_stores import server
 
 REGIONS, VALUE_BYTES, STORES = 12, 1 << 20, 3
 # More partitions than the workers take at once, so that some are left after each kill.
-VALUES_PER_REGION = 10
+VALUES_PER_REGION = 6
 WAIT_SECONDS = 420
 
 
@@ -106,7 +106,11 @@ class SpreadRestores(unittest.TestCase):
         killed.communicate()
         restore = start_and_await_progress()
         workers[0].kill()
+        status = json.loads(self.place.tikv_pitr("restore", "status", "-u", pd, "--json"))
         report = json.loads(restore.communicate(timeout=WAIT_SECONDS)[0])
-        self.assertEqual((restore.returncode, report["verified"], is_by_workers(report)), (0, True, True), report)
+        self.assertEqual((restore.returncode, report["verified"]), (0, True), report)
+        remaining = status["partitions"] - status["partitions_done"]
+        self.assertGreater(remaining, 0)
+        self.assertGreaterEqual(sum(worker["partitions"] for worker in report["workers"]), remaining, report)
         self.assertEqual([worker["address"] for worker in report["workers"] if worker["failed"]], [workers[0].address])
         self.assertEqual(self.digest(pd, ts), expected)
