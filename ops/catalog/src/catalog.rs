@@ -12,13 +12,13 @@ use pitr_archive::snapshots::head::Head;
 use pitr_archive::truncation::delete;
 use pitr_archive::{Archive, Env};
 use pitr_failure::{Code, Failure};
+use pitr_format::Ts;
 use pitr_format::catalog::{Catalog, LogStart, RecordedHead, SnapshotEntry, digest};
 use pitr_format::cipher::DataKey;
 use pitr_format::finding::{Finding, FindingKind};
 use pitr_format::object_name::{self, SNAPSHOT_HEAD, snapshot_file};
 use pitr_format::snapshot_meta::SnapshotMeta;
 use pitr_format::start_probe::StartProbe;
-use pitr_format::{Ts, backup_meta};
 use pitr_notation::ranges::RawRange;
 use pitr_storage::{SharedStorage, StorageError};
 use tokio::time::timeout;
@@ -369,8 +369,8 @@ pub async fn describe_snapshot(
     }))
 }
 
-/// Refuses an archive that `log start` began, and that has lost the record of its ranges. Taken for one of BR, it would be restored
-/// without most of its keys.
+/// Refuses an archive that `log start` began, and that has lost the record of its ranges. Nothing would show which keys
+/// a restore lacks.
 pub async fn refuse_lost_ranges(archive: &Archive) -> Result<(), Failure> {
     let (info, storage) = (&archive.info, archive.storage());
     let Some(meta) = info
@@ -380,10 +380,8 @@ pub async fn refuse_lost_ranges(archive: &Archive) -> Result<(), Failure> {
     else {
         return Ok(());
     };
-    // BR writes more fields, and an engine that embeds the library writes no lock.
-    let is_ours = !info.lacks_head()
-        && storage.get(object_name::BACKUP_META).await? == backup_meta::encode(meta)
-        && storage.head(object_name::BACKUP_LOCK).await?.is_some();
+    // An engine that embeds the library writes no lock.
+    let is_ours = info.has_own_head && storage.head(object_name::BACKUP_LOCK).await?.is_some();
     if !is_ours {
         return Ok(());
     }

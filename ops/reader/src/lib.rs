@@ -10,6 +10,7 @@ pub mod completeness;
 #[path = "../../catalog/src/fixture.rs"]
 mod fixture;
 mod open_failure;
+mod opener;
 mod opening;
 mod point_in_time;
 mod request;
@@ -18,7 +19,8 @@ mod trust;
 mod warning;
 
 pub use self::checked_state::{CheckedState, LogState, Writing};
-pub use self::opening::{Choice, PlanCache};
+pub use self::opener::PlanCache;
+pub use self::opening::Choice;
 pub use self::point_in_time::{checkpoint_or, latest, resolve};
 pub use self::request::{KeySelection, LogSource, Policy, RequestedTime, VolumeRename};
 pub use self::trust::{Consent, Trust};

@@ -69,12 +69,7 @@ pub(super) fn choose_as_requested<'a>(
         } else {
             archive.clone()
         };
-        let is_known = archive.info.start_probe.is_some() || hook.assumes_ranges_of_br();
-        let logged = archive
-            .info
-            .logged_ranges()
-            .filter(|_| is_known)
-            .unwrap_or_default();
+        let logged = archive.info.logged_ranges().unwrap_or_default();
         let keys = match &request.keys {
             Some(keys) if has_all(&logged, keys) => keys,
             Some(_) => return Err(OpenError::NotLogged),

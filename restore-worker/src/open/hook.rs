@@ -23,11 +23,6 @@ pub trait Hook: Sync {
     /// Returns the local files that a plan may use.
     fn work_files(&self) -> WorkFiles<'_>;
 
-    /// Returns whether a log without a record of its ranges is one of BR. Otherwise it may have any keys, and all of them are read.
-    fn assumes_ranges_of_br(&self) -> bool {
-        false
-    }
-
     /// Loads the facts of the archive.
     async fn inventory(&self, archive: &Archive, query: Query) -> Result<Inventory, ArchiveError> {
         Inventory::load(archive, &query).await

@@ -44,6 +44,8 @@ pub struct ArchiveInfo {
     pub log_max: Option<Ts>,
     /// What the first `log start` found in the ranges, if it looked.
     pub start_probe: Option<StartProbe>,
+    /// Whether `backupmeta` was written by these libraries. BR writes more fields.
+    pub has_own_head: bool,
     /// Checkpoints that are damaged.
     pub bad_checkpoints: Vec<String>,
     /// Migrations of other tools that took records out of the log, or that this version cannot read: see
@@ -81,7 +83,12 @@ impl ArchiveInfo {
         let (checkpoints, mut bad_checkpoints) = root.checkpoints(store).await?;
         let stored_claim = StandingClaim::read_object(storage).await?;
         // After the checkpoints, so that the catalog has every gap that began before them.
-        let (stored_meta, catalog) = root.head().await?;
+        let stored_head = root.optional(object_name::BACKUP_META).await?;
+        let (stored_meta, catalog) = root.decode_head(stored_head.as_ref()).await?;
+        // A head that replaces a lost one has no version, and may belong to a log of BR.
+        let has_own_head = stored_meta.as_ref().is_some_and(|meta| {
+            !meta.cluster_version.is_empty() && stored_head == Some(backup_meta::encode(meta))
+        });
         let claim = claim::of(stored_claim, &catalog);
 
         let started = stored_meta.as_ref().map_or(Ts::ZERO, |meta| meta.start_ts);
@@ -125,6 +132,7 @@ impl ArchiveInfo {
             truncate_safepoint: safepoint.max(catalog.truncated_to),
             log_max,
             start_probe,
+            has_own_head,
             bad_checkpoints,
             migrations: Migrations::read(storage, clock).await?.harmful(),
         };
@@ -162,8 +170,8 @@ impl ArchiveInfo {
         })
     }
 
-    /// The ranges that the archive was begun with. Only our own starts tell them; an archive of others
-    /// that holds anything has the two that BR registers. `None` = it holds nothing yet.
+    /// Returns the ranges with which the log was started, or `None` if they are not recorded and it is still empty. Without a record,
+    /// a log of BR has the two ranges that BR registers, and any other log may have all keys.
     pub fn logged_ranges(&self) -> Option<Vec<(Bytes, Bytes)>> {
         if let Some(probe) = &self.start_probe {
             return Some(probe.ranges.clone());
@@ -171,8 +179,12 @@ impl ArchiveInfo {
         let range = |start: &'static [u8], end: &'static [u8]| -> (Bytes, Bytes) {
             (Bytes::from_static(start), Bytes::from_static(end))
         };
-        self.log_max
-            .map(|_| vec![range(b"m", b"n"), range(b"t", b"u")])
+        let assumed = if self.has_own_head {
+            vec![range(b"", b"")]
+        } else {
+            vec![range(b"m", b"n"), range(b"t", b"u")]
+        };
+        self.log_max.is_some().then_some(assumed)
     }
 
     /// What a restore would miss.
@@ -247,9 +259,16 @@ impl Root<'_> {
     /// `backupmeta`, and the catalog of its log. A damaged object counts as missing if the catalog can stand in for it, and a catalog
     /// that an earlier log has left in the storage counts as none.
     pub(super) async fn head(&self) -> Result<(Option<LogBackupMeta>, Catalog), ArchiveError> {
+        let stored = self.optional(object_name::BACKUP_META).await?;
+        self.decode_head(stored.as_ref()).await
+    }
+
+    async fn decode_head(
+        &self,
+        stored: Option<&Bytes>,
+    ) -> Result<(Option<LogBackupMeta>, Catalog), ArchiveError> {
         let path = object_name::BACKUP_META;
-        let stored = self.optional(path).await?;
-        let decoded = stored.map(|bytes| backup_meta::decode(&bytes)).transpose();
+        let decoded = stored.map(|bytes| backup_meta::decode(bytes)).transpose();
         if let Err(error @ BackupMetaError::Snapshot { .. }) = decoded {
             let uri = self.storage.uri();
             return Err(ArchiveError::NotALog { uri, error });
