@@ -337,7 +337,9 @@ impl CheckedState {
     ) -> Result<PartitionIndex, Failure> {
         let defaults = Default::default();
         let restore = self.restore(writing, options, &defaults);
-        let index = restore.index(options, dir).await;
+        let index = restore
+            .index(restore.partitions(options), options, dir)
+            .await;
         index.map_err(|error| restore_failure(&error, false, 0))
     }
 

@@ -91,13 +91,14 @@ impl SharedRestore<'_> {
         cut(inputs, division.partition, &SnapshotBlocks::default())
     }
 
-    /// Finds what has to be read for each partition. It stays in `dir`.
+    /// Finds what has to be read for each of these partitions. The result stays in `dir`.
     pub async fn index(
         &self,
+        partitions: Vec<Partition>,
         options: &RestoreOptions,
         dir: &Path,
     ) -> Result<PartitionIndex, RestoreError> {
-        assign(self.inputs(), self.partitions(options), options, dir).await
+        assign(self.inputs(), partitions, options, dir).await
     }
 
     /// Like [`SharedRestore::index`], for a ledger that takes only a few partitions. Large files of the snapshot are then read by block,
@@ -131,16 +132,6 @@ impl SharedRestore<'_> {
         let trimmed = trimmed_base::trim(inputs, division.partition, options).await;
         inputs.base = trimmed.as_ref().or(inputs.base);
         cut(inputs, division.partition, &SnapshotBlocks::default())
-    }
-
-    /// Like [`SharedRestore::index`], for the partitions that a ledger has.
-    pub async fn index_of(
-        &self,
-        partitions: Vec<Partition>,
-        options: &RestoreOptions,
-        dir: &Path,
-    ) -> Result<PartitionIndex, RestoreError> {
-        assign(self.inputs(), partitions, options, dir).await
     }
 
     fn inputs(&self) -> Inputs<'_> {

@@ -1,25 +1,21 @@
 //! Reads TiDB's records of a state from its archive, so that a dry run gets the same answer as a restore.
 
 use std::path::Path;
-use std::sync::Arc;
 
-use pitr_archive::scratch::Scratch;
 use pitr_archive::snapshots::head::has_all;
 use pitr_archive::verdict::{Facts, Purpose, Verdict};
 use pitr_catalog::{Timeline, When, catalog};
-use pitr_failure::{Code, Failure};
+use pitr_failure::Failure;
 use pitr_format::catalog::{Catalog, UnloggedKind};
-use pitr_format::{EncodedRange, Ts, tidb_keys};
+use pitr_format::{Ts, tidb_keys};
 use pitr_notation::ranges::{self, RawRange};
-use pitr_restore_worker::browse::keys_at;
-use pitr_restore_worker::engine::rocks::RocksEngine;
 use pitr_restore_worker::open::Begin;
-use pitr_restore_worker::target::EngineTarget;
 use pitr_rows::keys;
 
-use super::jobs::{self, Records, Visitor};
+use super::jobs;
+use super::spooled_records::SpooledRecords;
 use crate::br::backups;
-use crate::checked_state::{CheckedState, LogState, Writing};
+use crate::checked_state::{CheckedState, LogState};
 use crate::request::{KeySelection, LogSource, Policy};
 use crate::tidb::report::DdlReport;
 
@@ -80,22 +76,10 @@ async fn examine(
         return Ok(None);
     }
 
-    let scratch = Scratch::open(temp_dir, state.env.random.as_ref())
-        .map_err(|error| Failure::of_path(Code::BadTempDir, temp_dir, error))?;
-    let dir = scratch.path().join("ddl");
-    let engine =
-        RocksEngine::open(&dir).map_err(|error| Failure::of_path(Code::BadTempDir, &dir, error))?;
-    let target = EngineTarget::new(Arc::new(engine.clone()), state.env.spawner.clone());
-    let writing = Writing {
-        needs_scan_digest: false,
-        ..Writing::default()
-    };
-    let options = part.worker_options(temp_dir.to_owned());
-    part.write_to(&target, writing, options, Arc::default())
-        .await?;
-
-    let (at, since) = (state.restored, complete_until(state, log));
-    let judging = move || jobs::judge(&Fetched { engine, at }, since);
+    let records = Box::pin(SpooledRecords::read(&part, temp_dir)).await?;
+    let at = state.restored;
+    let since = complete_until(state, log);
+    let judging = move || jobs::judge(&*records, since);
     let judged = state.env.unblock(judging).await;
     let Some(mut judgement) = judged.map_err(Failure::internal)?? else {
         return Ok(None);
@@ -205,28 +189,4 @@ fn complete_until(state: &CheckedState, log: &LogState) -> Ts {
         .map(|change| change.to);
     let known = recorded.fold(origin.based_on.max(catalog.truncated_to), Ts::max);
     known.min(origin.at)
-}
-
-struct Fetched {
-    engine: RocksEngine,
-    at: Ts,
-}
-
-impl Records for Fetched {
-    fn visit(&self, range: &RawRange, after: Ts, visitor: Visitor<'_>) -> Result<(), Failure> {
-        for range in EncodedRange::of_user_keys(std::slice::from_ref(range)) {
-            for key in keys_at(&self.engine, &range, [self.at]) {
-                let key = key.map_err(Failure::internal)?;
-                let [version] = &key.versions;
-                let Some(version) = version.as_ref().filter(|it| it.committed > after) else {
-                    continue;
-                };
-                let value = key.value(&self.engine, Some(version));
-                if let Some(value) = value.map_err(Failure::internal)? {
-                    visitor(&key.user_key, version.committed, &value);
-                }
-            }
-        }
-        Ok(())
-    }
 }

@@ -18,6 +18,7 @@ mod jobs;
 mod rebuild;
 pub(crate) mod report;
 mod schema_steps;
+mod spooled_records;
 #[cfg(test)]
 mod tests;
 

@@ -8,17 +8,15 @@ use std::sync::atomic::Ordering::Relaxed;
 use futures::StreamExt;
 use futures::future::select_all;
 use futures::stream::BoxStream;
-use pitr_archive::scratch::Scratch;
-use pitr_failure::{Code, Failure};
+use pitr_failure::Failure;
 use pitr_reader::{CheckedState, Writing};
-use pitr_restore_worker::reader::PartitionVisitor;
 use pitr_restore_worker::restore::Partition;
 use pitr_restore_worker::target::{Target, TargetError};
 use pitr_restore_worker::{Progress, RestoreOptions};
 use tokio::sync::mpsc;
 
 use super::protocol::{self, FromWorker, LEASE_TTL, Start, ToWorker};
-use super::{WorkerProgress, WorkerReport, discovery};
+use super::{WorkerProgress, WorkerReport, discovery, suspects};
 use crate::Options;
 use crate::proven_ledger::ProvenLedger;
 use crate::registration::Registration;
@@ -60,39 +58,7 @@ pub(crate) async fn delegate(restore: Restore<'_>) -> Result<(), Failure> {
     };
     let ended = working.await.map_err(|error: TargetError| error.into());
     let (partitions, suspects) = plan.conclude(ended, true, restore.progress).await?;
-    match read_suspects(restore, partitions, suspects).await {
-        Err(failure) if matches!(failure.code, Code::ArchiveDamaged | Code::VolumeReplaced) => {
-            Err(failure)
-        }
-        // The worker may have read another copy of the archive.
-        _ => Ok(()),
-    }
-}
-
-/// Reads the partitions in which a worker has found a problem, so that the command fails before it writes any other.
-async fn read_suspects(
-    restore: Restore<'_>,
-    partitions: Vec<Partition>,
-    suspects: BTreeSet<usize>,
-) -> Result<(), Failure> {
-    if suspects.is_empty() {
-        return Ok(());
-    }
-    let Restore { plan, engine, .. } = restore;
-    let progress = Arc::default();
-    let scratch = Scratch::open(&engine.temp_dir, plan.env.random.as_ref())
-        .map_err(|error| Failure::of_path(Code::BadTempDir, &engine.temp_dir, error))?;
-    let defaults = Default::default();
-    let driver = plan.restore(restore.writing, engine, &defaults);
-    let index = driver.index_of(partitions, engine, scratch.path()).await;
-    let index = plan.conclude(index, false, &progress).await?;
-    let source = plan.partition_source(&index, restore.writing.versions, engine, &progress)?;
-    let ignore: PartitionVisitor = Arc::new(|_| Ok(()));
-    for partition in suspects {
-        let read = source.read(partition, &ignore).await;
-        plan.conclude(read, false, &progress).await?;
-    }
-    Ok(())
+    suspects::check(restore, partitions, suspects).await
 }
 
 /// The connection to one worker, which stops when this is dropped.
@@ -185,7 +151,7 @@ impl<'a> Dispatcher<'a> {
             registration: self.restore.registration.name().to_owned(),
             backend,
             stores_fetch,
-            snapshot_cipher: snapshot_cipher.filter(|_| stores_fetch),
+            snapshot_cipher: if stores_fetch { snapshot_cipher } else { None },
             fingerprint: protocol::fingerprint(plan),
             accept_gaps: source.accept_gaps,
             accept_destroyed: source.accept_destroyed,

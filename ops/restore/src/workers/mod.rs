@@ -18,6 +18,7 @@ pub(crate) mod protocol;
 mod service;
 mod session;
 mod storage_watchdog;
+mod suspects;
 
 use std::fmt;
 

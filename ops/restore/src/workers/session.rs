@@ -214,13 +214,16 @@ impl Session<'_> {
         let import =
             ImportClient::new(StoreChannels::new(cluster.pd.clone())).with_rate(self.rate.clone());
         // The stores get the credentials of the command, never those of the worker.
-        let snapshot = plan
-            .base
-            .as_ref()
-            .filter(|_| start.stores_fetch)
-            .map(|base| {
-                SnapshotFetch::new(access, base, cluster, import.clone(), self.stalls.clone())
-            });
+        let snapshot = match &plan.base {
+            Some(base) if start.stores_fetch => Some(SnapshotFetch::new(
+                access,
+                base,
+                cluster,
+                import.clone(),
+                self.stalls.clone(),
+            )),
+            _ => None,
+        };
         let target_options = TargetOptions {
             snapshot,
             stalls: self.stalls.clone(),
