@@ -58,7 +58,7 @@ impl From<AuthorityError> for Failure {
                 .at(uri)
                 .effect("changes are still read, and will be written later")
                 .action("wait; if the condition persists, a copy of this cluster is writing there"),
-            AuthorityError::GrantExpired { uri } => Failure::new(Code::NotReady, what)
+            AuthorityError::GrantExpired { uri } => Failure::new(Code::ClaimExpired, what)
                 .at(uri)
                 .effect("changes are still read, and will be written later")
                 .action(

@@ -887,6 +887,24 @@ codes! {
         effect: "Nothing was started.",
         action: "Stop the process that uses the address, or choose another one. For `view`, `--listen 127.0.0.1:0` selects a free port."
     }
+    ClaimExpired = 1611 => TryAgain {
+        title: "The claim on the archive has expired",
+        cause: "The claim was not renewed in time, because the storage refuses writes or the sidecars cannot reach each other.",
+        effect: "Nothing is lost: changes are still read, and are written after the next renewal.",
+        action: "Run `tikv-pitr check -u PD:2379`, and fix what it reports."
+    }
+    FullBackupsUnknown = 1612 => Config {
+        title: "Retention does not know the full backups of BR",
+        cause: "BR began this log, and `--retention` could delete what its full backups need.",
+        effect: "Nothing is deleted, and the log continues.",
+        action: "Restart `serve` with `--br-backups URL`, the location of the full backups, or with `--br-backups none` if you do not restore with BR."
+    }
+    JobNotRun = 1613 => Config {
+        title: "No process runs a configured job",
+        cause: "The `serve` that has the setting does not run the jobs, and the one that runs them lacks the setting.",
+        effect: "The log continues, but the job does not run.",
+        action: "Restart that process, with all settings of the others too. To end this work, restart it with `-s` and with that setting turned off."
+    }
     SnapshotInTheWay = 1701 => Conflict {
         title: "The storage for the snapshot is not empty",
         cause: "It contains a finished backup, a log, or an unfinished snapshot of other keys.",

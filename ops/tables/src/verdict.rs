@@ -16,8 +16,6 @@ use pitr_reader::{CheckedState, Trust, Warning};
 
 use crate::Name;
 
-const ROWS_MAY_BE_WRONG: &str = "rows may be wrong";
-
 /// What the user of some rows has to know.
 #[derive(Clone, Debug, Default)]
 pub struct Judgement {
@@ -55,6 +53,7 @@ impl Judgement {
         Self::new(
             &state.warnings(),
             &state.trust(Purpose::Schema),
+            &[],
             &state.slices.uri,
         )
     }
@@ -62,15 +61,7 @@ impl Judgement {
     /// `index_builds`: the jobs that have ingested the entries of indexes.
     pub(crate) fn of_rows(state: &CheckedState, index_builds: &[Period]) -> Self {
         let verdict = state.trust(Purpose::Rows(index_builds.to_vec()));
-        let mut judgement = Self::new(&state.warnings(), &verdict, &state.slices.uri);
-        // The ingests of index builds have a more precise warning.
-        let is_other_change =
-            |gap: &Gap| gap.cause.change().is_some() && !gap.is_ingest_of(index_builds);
-        if !verdict.gaps().any(is_other_change) {
-            judgement
-                .warnings
-                .retain(|it| !it.starts_with(ROWS_MAY_BE_WRONG));
-        }
+        let mut judgement = Self::new(&state.warnings(), &verdict, index_builds, &state.slices.uri);
         let warning = describe_index_ingests(state.trust(Purpose::Keys).findings(), index_builds);
         judgement.warnings.extend(warning);
         judgement
@@ -99,12 +90,15 @@ impl Judgement {
         self.add_doubt(Some(doubt));
     }
 
-    fn new(warnings: &[Warning], verdict: &Trust, uri: &str) -> Self {
+    fn new(warnings: &[Warning], verdict: &Trust, index_builds: &[Period], uri: &str) -> Self {
         // The verdict decides which of these concern rows.
         let is_shown = |it: &&Warning| !matches!(it, Warning::Unlogged(_));
         let shown = warnings.iter().filter(is_shown).map(Warning::to_string);
-        let worst = verdict.gaps().find(|gap| gap.cause.change().is_some());
-        let change = worst.map(|gap| format!("{ROWS_MAY_BE_WRONG}: {}", doubts::describe(gap)));
+        // The ingests of index builds have a more precise warning.
+        let is_other_change =
+            |gap: &&Gap| gap.cause.change().is_some() && !gap.is_ingest_of(index_builds);
+        let worst = verdict.gaps().find(is_other_change);
+        let change = worst.map(|gap| format!("rows may be wrong: {}", doubts::describe(gap)));
         let failure = |what| Failure::new(Code::RowsNotVerified, what).at(uri);
         let risk = warnings.iter().find(|warning| warning.is_accepted_risk());
         let inexact = verdict
@@ -176,7 +170,7 @@ mod tests {
             1_500
         };
         let verdict = judge_rows(changes.map(Gap::of_change).collect(), at_ms, index_builds);
-        Judgement::new(&warnings, &verdict, "memory://")
+        Judgement::new(&warnings, &verdict, &[], "memory://")
     }
 
     #[test]
@@ -247,7 +241,7 @@ mod tests {
         ] {
             let gaps = Vec::from_iter(cause.map(Gap::always));
             let trust = judge_rows(gaps, 1, Vec::new());
-            let judgement = Judgement::new(&[warning], &trust, "memory://");
+            let judgement = Judgement::new(&[warning], &trust, &[], "memory://");
             assert_eq!(judgement.warnings.len(), 1);
             assert!(!judgement.is_exact());
             assert_eq!(judgement.doubt.unwrap().code, code);

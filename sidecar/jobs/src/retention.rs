@@ -14,7 +14,6 @@ use pitr_retention::long_term::store_policy;
 use pitr_retention::period::{Expired, Expiry};
 use pitr_retention::{Safeguards, require_intact};
 use pitr_storage::SharedStorage;
-use pitr_tasks::status::health::LOG_OF_BR;
 
 use crate::host::{on_timeline, read_catalog};
 use crate::read_back::read_snapshot;
@@ -172,7 +171,8 @@ async fn refuse_log_of_br(storage: &SharedStorage) -> Result<(), Failure> {
     if archive.info.start_probe.is_some() {
         return Ok(());
     }
-    Err(Failure::new(Code::BadConfig, LOG_OF_BR)
+    let what = "BR began this log, and `--retention` could delete what its full backups need";
+    Err(Failure::new(Code::FullBackupsUnknown, what)
         .at(storage.uri())
         .effect("nothing is deleted, and the log continues")
         .action("restart `serve` with `--br-backups URL`, the location of the full backups, or with `--br-backups none` if you do not restore with BR"))

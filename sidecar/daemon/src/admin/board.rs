@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use pitr_coordinator::leadership::PauseCause;
+use pitr_failure::Code;
 use pitr_format::Ts;
 use pitr_notation::time::Shown;
 use pitr_tasks::log::long_term::LongTermStatus;
@@ -25,8 +26,6 @@ pub const REFRESH_INTERVAL: Duration = Duration::from_secs(30);
 /// How long such a request waits for a new reading.
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(2);
 const REFRESH_POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// From the message of `AuthorityError::GrantExpired`.
-const EXPIRED_CLAIM: &str = "claim on the archive was not renewed in time";
 
 /// The coordinator resumes a task without knowing that its error has gone, and a store takes minutes to give up again. Meanwhile the
 /// task must not look healthy.
@@ -305,7 +304,7 @@ impl Board {
             let reason = match &task.state {
                 TaskState::Failing {
                     reason: earlier, ..
-                } if reason.contains(EXPIRED_CLAIM)
+                } if Code::of_line(reason) == Some(Code::ClaimExpired)
                     && Reason::of_line(earlier).0.fault.is_some() =>
                 {
                     earlier
@@ -505,7 +504,7 @@ mod tests {
         board.set_state("t", 7, TaskState::Running);
         board.set_failing("t", "PITR1205: no space left", false);
         let expired = pitr_authority::AuthorityError::GrantExpired { uri: String::new() };
-        board.set_failing("t", &expired.to_string(), false);
+        board.set_failing("t", &pitr_failure::Failure::from(expired).one_line(), false);
         assert!(board.health().unwrap_err().contains("no space left"));
     }
 

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use pitr_failure::Failure;
+use pitr_failure::{Code, Failure};
 use pitr_notation::time::{self, Shown};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -72,6 +72,11 @@ impl JobFailure {
             what,
             action: failure.action.to_string(),
         }
+    }
+
+    /// Returns whether it has this error code.
+    pub fn has_code(&self, code: Code) -> bool {
+        Code::parse(&self.code) == Some(code)
     }
 }
 

@@ -438,8 +438,6 @@ impl Cause<'_> {
             Cause::NoSidecar(_) | Cause::CapturedRemotely(_) => advice!["restart the `serve` that has stopped, or run ", serve, ": with `--store-address` next to each store, or once for the whole cluster if TiKV is to write the log"],
             Cause::Failing { is_broken: true, .. } => advice!["if it does not continue within minutes, ", new_log],
             Cause::Failing { .. } if self.storage_fault().is_some() => until_retry,
-            // The advice of this code covers all of its causes, and fills half a screen.
-            Cause::Failing { reason, .. } if reason.contains(Code::TikvDoesNotFlush.page().action.trim_end_matches('.')) => "search the log of that TiKV for `log backup`, and check that it reaches the storage. If it has not loaded the log, `serve` makes it do so".into(),
             Cause::Failing { reason, .. } => {
                 let action = Reason::of_line(reason).1.unwrap_or(until_retry);
                 match task.next_attempt {

@@ -8,6 +8,7 @@ use std::cmp::Reverse;
 use std::time::Duration;
 
 use pitr_archive::verdict::Grade;
+use pitr_failure::Code;
 use pitr_recovery_window::Defect;
 use pitr_recovery_window::last_runs::Outcome;
 use pitr_tikv::cluster::task_state::{StateOnStore, TaskOnStore, TaskState};
@@ -18,10 +19,6 @@ pub use facts::TaskFacts;
 
 /// The lag above which a task is not protected, unless the user sets another limit.
 pub const LAG_LIMIT: Duration = Duration::from_secs(600);
-
-/// The failure of the retention job while the user has not said where the full backups of BR are. Unlike others, it is a fault.
-pub const LOG_OF_BR: &str =
-    "BR began this log, and `--retention` could delete what its full backups need";
 
 /// Returns all findings about a task. Those that leave it unprotected come first, and a cause precedes its consequences.
 pub fn assess<'a>(task: &'a TaskFacts<'a>, lag_limit: Duration) -> Vec<Cause<'a>> {
@@ -233,7 +230,7 @@ fn assess_jobs<'a>(task: &'a TaskFacts<'a>, causes: &mut Vec<Cause<'a>>) {
         // All jobs of a process that is gone have the same failure.
         let is_repeated = reported.is_some() && reported == job.current_failure();
         let failure = job.current_failure();
-        if failure.is_some_and(|failure| failure.what.starts_with(LOG_OF_BR)) {
+        if failure.is_some_and(|failure| failure.has_code(Code::FullBackupsUnknown)) {
             causes.push(Cause::JobRefused(job));
         } else if job.overdue && !has_own_cause && !is_repeated {
             reported = job.current_failure();

@@ -25,7 +25,7 @@ use crate::log::status::GAP_CODE;
 use crate::log::status::fixture::{self, recorded_error};
 use crate::preflight::hazards::Hazard;
 use crate::status::SidecarReport;
-use crate::status::health::{self, Cause, LAG_LIMIT, LOG_OF_BR, TaskFacts};
+use crate::status::health::{self, Cause, LAG_LIMIT, TaskFacts};
 use crate::status::sidecar_status::{SidecarStatus, TaskStatus};
 
 const EXPECTED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/src/status/screen/causes.txt");
@@ -81,7 +81,7 @@ cases! {
     }],
     Failing => [
         |task| fail(task, &denied()),
-        |task| fail(task, &Failure::new(Code::TikvDoesNotFlush, "TiKV has not flushed its log for 260 s"))
+        |task| fail(task, &Failure::new(Code::TikvDoesNotFlush, "TiKV has not flushed its log for 260 s").action("search the log of that TiKV for `log backup`"))
     ],
     // Only `serve` has these three. It shows them on its page.
     Loading => [],
@@ -130,7 +130,7 @@ cases! {
     EarlierVerificationFailed => [|task| fail_verification(task, 0)],
     Difference => [|task| task.archive.difference = Some("10 keys with the prefix \"orders/\"".to_owned())],
     JobOverdue => [|task| fail_retention(task, &denied())],
-    JobRefused => [|task| fail_retention(task, &Failure::new(Code::BadConfig, LOG_OF_BR).action("add `--br-backups`"))],
+    JobRefused => [|task| fail_retention(task, &Failure::new(Code::FullBackupsUnknown, "BR began this log, and `--retention` could delete what its full backups need").action("add `--br-backups`"))],
     DamagedSnapshot => [|task| task.archive.damaged_snapshots.push(DamagedSnapshot {
         at: minute(0),
         what: "1/2_write.sst is missing".to_owned(),

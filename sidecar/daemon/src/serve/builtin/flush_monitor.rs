@@ -253,7 +253,7 @@ impl FlushMonitor {
 fn not_logged(has_own_log: bool) -> Failure {
     if has_own_log {
         let what = "TiKV has not loaded this task: it has missed its start or the end of a pause";
-        return Failure::new(Code::TikvDoesNotFlush, what);
+        return does_not_flush(what);
     }
     let what =
         "TiKV does not log this task: its own log backup is off, or it could not load the task";
@@ -273,5 +273,10 @@ fn of_trouble(trouble: &FlushTrouble) -> Failure {
             format!("TiKV has not flushed its log for {} s", since.as_secs())
         }
     };
-    Failure::new(Code::TikvDoesNotFlush, what)
+    does_not_flush(&what)
+}
+
+/// The advice of the code covers all of its causes, and would fill half a screen of `status`.
+fn does_not_flush(what: &str) -> Failure {
+    Failure::new(Code::TikvDoesNotFlush, what).action("search the log of that TiKV for `log backup`, and check that it reaches the storage. If it has not loaded the log, `serve` makes it do so")
 }

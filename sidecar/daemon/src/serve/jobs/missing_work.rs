@@ -9,12 +9,10 @@ use pitr_tasks::log::job_reports::{ConfiguredWork, JobStatus};
 
 use super::host::TaskHost;
 
-const NOT_RUNNING: &str = "does not run the jobs, and the one that does lacks this setting";
-
 /// Returns whether a result is that of this stand-in, which the real job must not inherit.
 pub(super) fn has_reported(job: &JobStatus) -> bool {
     job.current_failure()
-        .is_some_and(|failure| failure.what.contains(NOT_RUNNING))
+        .is_some_and(|failure| failure.has_code(Code::JobNotRun))
 }
 
 pub(super) struct MissingWork {
@@ -36,8 +34,10 @@ impl Job<TaskHost> for MissingWork {
 
     async fn run(&mut self, _: &TaskHost) -> Result<(), Failure> {
         let ConfiguredWork { setting, host, .. } = &self.work;
-        let what = format!("the `serve` with `{setting}` on host {host} {NOT_RUNNING}");
+        let what = format!(
+            "the `serve` with `{setting}` on host {host} does not run the jobs, and the one that does lacks this setting"
+        );
         let action = "restart that process, with all settings of the others too. To end this work, restart it with `-s` and with that setting turned off";
-        Err(Failure::new(Code::BadConfig, what).action(action))
+        Err(Failure::new(Code::JobNotRun, what).action(action))
     }
 }
