@@ -81,7 +81,7 @@ pub async fn run(args: Args) -> Outcome {
             return Err(trust.absence(archive::key::with_spelling_hint(failure, &args.key)));
         }
     };
-    let value = version.bytes.clone().unwrap_or_default();
+    let value = version.value.clone().unwrap_or_default();
     if args.raw {
         output::written(io::stdout().lock().write_all(&value));
         return trust.require().map(|()| Exit::Ok);

@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use bytes::Bytes;
 use futures::TryStreamExt;
 use pitr_failure::Exit;
 use pitr_queries::key_reader::KeyReader;
@@ -43,9 +44,9 @@ pub struct Args {
 #[derive(Debug, Serialize, JsonSchema)]
 pub(super) struct Entry {
     /// The key, hex.
-    key: String,
-    #[serde(skip)]
-    readable_key: String,
+    #[serde(serialize_with = "const_hex::serde::no_prefix::serialize")]
+    #[schemars(with = "String")]
+    key: Bytes,
     /// The value at that time.
     #[serde(flatten)]
     version: Version,
@@ -55,7 +56,8 @@ pub(super) struct Entry {
 
 impl fmt::Display for Entry {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}  {}", self.readable_key, self.version.readable())
+        let key = archive::key::printed(&self.key);
+        write!(f, "{key}  {}", self.version.readable())
     }
 }
 
@@ -86,8 +88,7 @@ pub async fn run(args: Args) -> Outcome {
         for (key, found) in page.into_iter().take(most) {
             left -= 1;
             out.print(&Entry {
-                key: hex::encode(&key),
-                readable_key: archive::key::printed(&key),
+                key,
                 version: found.into(),
                 verified,
             })?;

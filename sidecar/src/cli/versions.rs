@@ -5,7 +5,7 @@ use pitr_format::Ts;
 use pitr_notation::time;
 use pitr_queries::scan::Found;
 use schemars::JsonSchema;
-use serde::Serialize;
+use serde::{Serialize, Serializer};
 
 use super::archive::key;
 
@@ -18,10 +18,9 @@ pub(super) struct Version {
     /// Commit time.
     pub committed: time::Shown,
     /// The value, hex; null if the key was deleted.
-    pub value: Option<String>,
-    /// What people see instead.
-    #[serde(skip)]
-    pub bytes: Option<Vec<u8>>,
+    #[serde(serialize_with = "as_hex")]
+    #[schemars(with = "Option<String>")]
+    pub value: Option<Vec<u8>>,
 }
 
 impl From<Found> for Version {
@@ -34,14 +33,13 @@ impl Version {
     fn new(committed: Ts, value: Option<Vec<u8>>) -> Self {
         Version {
             committed: time::show(committed),
-            value: value.as_ref().map(hex::encode),
-            bytes: value,
+            value,
         }
     }
 
     /// The value in a list: text as it is, other bytes as `\xFD`, and cut if it is long.
     pub fn readable(&self) -> String {
-        let Some(value) = &self.bytes else {
+        let Some(value) = &self.value else {
             return "deleted".to_owned();
         };
         match value.get(..SHOWN_BYTES) {
@@ -51,6 +49,11 @@ impl Version {
             _ => key::readable(value),
         }
     }
+}
+
+/// Values are encoded only when they are printed as JSON, because that takes longer than reading them.
+fn as_hex<S: Serializer>(value: &Option<Vec<u8>>, serializer: S) -> Result<S::Ok, S::Error> {
+    value.as_ref().map(const_hex::encode).serialize(serializer)
 }
 
 /// Reads a key as it is written in a command line; the result is the key as clients know it.

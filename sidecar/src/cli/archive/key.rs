@@ -125,20 +125,22 @@ pub(in crate::cli) fn printed(key: &[u8]) -> String {
 
 /// Bytes for people: text as it is, other bytes as `\xFD`.
 pub(in crate::cli) fn readable(key: &[u8]) -> String {
-    let escape = |bytes: &[u8]| -> String {
-        let escaped = bytes.iter().map(|byte| format!("\\x{byte:02X}"));
-        escaped.collect()
+    let escape = |bytes: &[u8], out: &mut String| {
+        for byte in bytes {
+            out.push_str("\\x");
+            out.push_str(const_hex::Buffer::<1>::new().format_upper(&[*byte]));
+        }
     };
-    let mut out = String::new();
+    let mut out = String::with_capacity(key.len());
     for chunk in key.utf8_chunks() {
         for c in chunk.valid().chars() {
             match c {
                 '\\' => out.push_str("\\\\"),
-                c if c.is_control() => out.push_str(&escape(c.encode_utf8(&mut [0; 4]).as_bytes())),
+                c if c.is_control() => escape(c.encode_utf8(&mut [0; 4]).as_bytes(), &mut out),
                 c => out.push(c),
             }
         }
-        out.push_str(&escape(chunk.invalid()));
+        escape(chunk.invalid(), &mut out);
     }
     out
 }
