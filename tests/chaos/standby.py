@@ -11,9 +11,10 @@ from typing import Any
 from chaos.clusters import REPLICAS
 from chaos.deployment import Deployment
 from chaos.restores import Restored
+from chaos.settings import PROGRESS_SECONDS
 from chaos.small_tikv import SmallTikv
 from harness.parts import Cluster
-from harness.workplace import Failure, end, say
+from harness.workplace import Failure, end, say, wait_until
 from interop.launchers.fleet import http
 from interop.launchers.pd import RealPd
 
@@ -85,6 +86,16 @@ class Standby:
         self.servers.remove(server)
         end(server.process, signal.SIGKILL)
 
+    def try_promotion(self, flags: list[str]) -> dict[str, Any] | None:
+        """The client may exit before it has released its last locks. Until they expire, a planned switch must assume that it runs."""
+        try:
+            return self.product.report("standby", "promote", "-u", self.pd, *flags, *self.product.key_flags, attempts=3)
+        except Failure as refusal:
+            if not re.search("clients still write to the source: the key .* was locked", str(refusal)):
+                raise
+            say("repeating the promotion, because the source still has a lock")
+            return None
+
     def promote(self) -> Restored:
         """Four consecutive seeds have both kinds of promotion, each with and without a store that is down."""
         deployment, source = self.deployment, self.deployment.source
@@ -102,7 +113,7 @@ class Standby:
         for store in lost_stores:
             source.stop_store(store, signal.SIGKILL)
         flags = ["--source-pd", source.pd] if is_planned else []
-        report = self.product.report("standby", "promote", "-u", self.pd, *flags, *self.product.key_flags, attempts=3)
+        report = wait_until("the locks of the stopped client expire", PROGRESS_SECONDS, lambda: self.try_promotion(flags))
         kind = f"standby after a {'planned switch' if is_planned else 'failover'}{' with a store down' if is_degraded else ''}"
         say(f"{kind}: {report['keys_written']} keys in {report['seconds']:.1f} s; warnings: {report['warnings']}")
         ts = report["promoted_at"]["tso"]

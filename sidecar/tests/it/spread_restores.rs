@@ -47,7 +47,7 @@ impl Source {
         let (cluster, archive) = (Cluster::start(), Storage::new());
         split(&cluster, &["1/", "2/", "3/"]);
         cluster.log_start(&archive.url()).json();
-        let (client, sidecar) = (Client::of(&cluster), Sidecar::start(&cluster));
+        let client = Client::of(&cluster);
         for number in 0..REGIONS * KEYS_PER_REGION {
             let mut value = vec![0; 100_000];
             rand::fill(&mut value[..]);
@@ -55,6 +55,9 @@ impl Source {
         }
         client.put(COUNTER, &LIVE_COUNTER);
         client.put(SETTING, br#"{"Name":"volume","UUID":"first"}"#);
+        // Partitions are cut between slices. Started earlier, it would flush a region in parts that depend on the load of the machine.
+        let sidecar = Sidecar::start(&cluster);
+        cluster.wait_checkpoint(client.now());
         more(&cluster, &client);
         let at = client.now();
         cluster.wait_checkpoint(at);
@@ -324,7 +327,14 @@ fn damage_that_any_worker_finds_leaves_the_target_empty_for_another_attempt() {
                 .join(file.strip_prefix(source.archive.dir()).unwrap()),
         );
         let _first = start_worker(&target, &archive.url());
-        let _second = start_second_worker(&target, &archive, &temp);
+        // The other worker is ready to write long before this one has read its partitions.
+        let delay = Rule::always(Call::Read, Fault::Delay(Duration::from_secs(1)))
+            .on_names(|name| name.ends_with("default.sst"));
+        let slow = FaultyStorage::new(
+            pitr_storage::open_url(&archive.url()).unwrap(),
+            FaultPlan::none().with(delay),
+        );
+        let _second = start_second_worker_on(&target, slow, workers::STORAGE_TIMEOUT, &temp);
         // By itself, the command would read one partition at a time.
         let ran = end_of(start_restore(
             &target,
