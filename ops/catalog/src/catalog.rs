@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use pitr_archive::catalog::{LOST_CATALOG_PIN, migrate};
 use pitr_archive::encryption::stored_key_rings;
+use pitr_archive::open::ArchiveInfo;
 use pitr_archive::snapshots::head::Head;
 use pitr_archive::truncation::delete;
 use pitr_archive::{Archive, Env};
@@ -372,19 +373,24 @@ pub async fn describe_snapshot(
 /// Refuses an archive that `log start` began, and that has lost the record of its ranges. Nothing would show which keys
 /// a restore lacks.
 pub async fn refuse_lost_ranges(archive: &Archive) -> Result<(), Failure> {
-    let (info, storage) = (&archive.info, archive.storage());
-    let Some(meta) = info
-        .backup_meta
-        .as_ref()
-        .filter(|_| info.start_probe.is_none())
-    else {
+    let info = &archive.info;
+    let Err(refusal) = require_known_ranges(info) else {
         return Ok(());
     };
-    // An engine that embeds the library writes no lock.
-    let is_ours = info.has_own_head && storage.head(object_name::BACKUP_LOCK).await?.is_some();
-    if !is_ours {
+    // An engine that embeds the library writes no lock. Its log is read with all keys.
+    let lock = archive.storage().head(object_name::BACKUP_LOCK).await?;
+    if lock.is_none() || info.lacks_head() {
         return Ok(());
     }
+    Err(refusal)
+}
+
+/// Fails unless the ranges of a log are recorded, or are those of BR.
+pub fn require_known_ranges(info: &ArchiveInfo) -> Result<(), Failure> {
+    let is_unknown = info.has_own_head && info.start_probe.is_none();
+    let (Some(meta), true) = (&info.backup_meta, is_unknown) else {
+        return Ok(());
+    };
     let what = "the object is missing, so it is not known which keys the log covers";
     Err(Failure::new(Code::ArchiveDamaged, what)
         .at(format!("{} in {}", object_name::START_PROBE, info.uri))

@@ -3,6 +3,7 @@
 use std::fs;
 
 use pitr_format::Ts;
+use pitr_format::catalog::{CATALOG_DIR, MARKER};
 use pitr_lifecycle::{Setup, Step, World};
 use sha2::{Digest as _, Sha256};
 
@@ -11,6 +12,36 @@ use crate::modelled::{Modelled, flip_bit};
 use crate::system::{Client, Cluster, Sidecar, Storage, wait_until};
 
 const START_PROBE: &str = "tikv-pitr/start.json";
+
+#[test]
+fn a_log_that_lost_its_ranges_is_not_continued_with_guessed_ones() {
+    let cluster = Cluster::start();
+    let archive = Storage::new();
+    cluster
+        .log_start_with(&archive.url(), &["--prefix", "key/"])
+        .json();
+    let sidecar = Sidecar::start(&cluster);
+    cluster.wait_checkpoint(Client::of(&cluster).now());
+    cluster
+        .run(&["log", "stop", "--task-name", "t", "--json"])
+        .json();
+    sidecar.stop();
+    fs::remove_dir_all(archive.dir().join(CATALOG_DIR)).unwrap();
+    fs::remove_file(archive.dir().join(MARKER)).unwrap();
+    fs::remove_file(archive.dir().join(START_PROBE)).unwrap();
+
+    cluster
+        .log_start(&archive.url())
+        .fails_with(20, &[START_PROBE]);
+    let serve = Sidecar::start_with_args(&cluster, "", &["-s", &archive.url()]);
+    wait_until("`serve` refuses the archive", || {
+        serve
+            .said()
+            .contains("it is not known which keys the log covers")
+    });
+
+    assert!(!archive.dir().join(START_PROBE).exists());
+}
 
 #[test]
 fn an_archive_that_lost_its_ranges_is_restored_completely_or_refused() {

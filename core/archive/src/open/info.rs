@@ -85,9 +85,10 @@ impl ArchiveInfo {
         // After the checkpoints, so that the catalog has every gap that began before them.
         let stored_head = root.optional(object_name::BACKUP_META).await?;
         let (stored_meta, catalog) = root.decode_head(stored_head.as_ref()).await?;
-        // A head that replaces a lost one has no version, and may belong to a log of BR.
+        // A head that the catalog has replaced has no version, and may belong to a log of BR.
         let has_own_head = stored_meta.as_ref().is_some_and(|meta| {
-            !meta.cluster_version.is_empty() && stored_head == Some(backup_meta::encode(meta))
+            let is_replacement = meta.cluster_version.is_empty() && catalog.start.is_some();
+            !is_replacement && stored_head == Some(backup_meta::encode(meta))
         });
         let claim = claim::of(stored_claim, &catalog);
 

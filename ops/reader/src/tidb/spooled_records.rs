@@ -91,7 +91,7 @@ impl Records for SpooledRecords {
                 fs::read(path).map_err(|error| Failure::of_path(Code::BadTempDir, path, error))?;
             for record in RecordIter::new(&content) {
                 let (key, dated) = record.map_err(Failure::internal)?;
-                if key >= &end[..] {
+                if !end.is_empty() && key >= &end[..] {
                     return Ok(());
                 }
                 let (time, value) = dated.split_first_chunk().ok_or_else(|| {

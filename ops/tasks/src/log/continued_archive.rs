@@ -100,6 +100,10 @@ fn begin_at_end(
         }
         .into());
     }
+    // The new task would record its ranges as those of the whole log.
+    if info.log_max.is_some() {
+        catalog::require_known_ranges(info)?;
+    }
     if let Some(begun) = info.logged_ranges()
         && begun != request.ranges
     {

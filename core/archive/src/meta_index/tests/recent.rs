@@ -7,7 +7,7 @@ use pitr_env::Env;
 use pitr_format::Ts;
 use pitr_format::chain::{ChainLink, ChainNote};
 use pitr_format::meta::{decode_metadata, encode_metadata};
-use pitr_format::object_name::{MetaName, START_PROBE};
+use pitr_format::object_name::{BACKUP_META, MetaName, START_PROBE};
 use pitr_format::sorted_part::{SortedIndex, SortedPartName};
 use pitr_storage::{SharedStorage, Storage};
 
@@ -200,6 +200,9 @@ async fn without_the_ranges_of_the_task_a_store_whose_metas_end_early_is_still_m
     log.bounds = ["", "t-row-1", "v", ""];
     let log = Arc::new(log);
     log.delete(START_PROBE).await.unwrap();
+    // Only BR writes its version.
+    let head = [&log.get(BACKUP_META).await.unwrap()[..], b"\x5A\x02BR"].concat();
+    log.put(BACKUP_META, head.into()).await.unwrap();
     let lost = (HOUR..4 * HOUR).filter(|number| number % 3 == 2);
     log.removed
         .lock()
