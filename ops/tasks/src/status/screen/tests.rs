@@ -81,7 +81,7 @@ cases! {
     }],
     Failing => [
         |task| fail(task, &denied()),
-        |task| fail(task, &Failure::new(Code::TikvDoesNotFlush, "TiKV has not flushed its log for 260 s").action("search the log of that TiKV for `log backup`"))
+        |task| fail(task, &Failure::new(Code::TikvDoesNotFlush, "TiKV has not flushed its log for 260 s").action("search the log of that TiKV for `log backup`, and check that it reaches the storage. If it has not loaded the log, `serve` makes it do so"))
     ],
     // Only `serve` has these three. It shows them on its page.
     Loading => [],
