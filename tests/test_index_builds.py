@@ -20,7 +20,7 @@ class IndexBuilds(WithCluster):
         it.split(index_key(OTHER_TABLE, 0, 0))
         it.write(range(10), OTHER_TABLE)
         it.protect("--set=unlogged-check-interval=1s")
-        self.wait_for_job("the first round", lambda: self.round()["shares"])
+        self.wait_for_job("the first share", self.shares)
 
     def wait_until_recorded(self, change: Callable[[], object]) -> int:
         """Returns a later time that the archive has."""
@@ -36,11 +36,9 @@ class IndexBuilds(WithCluster):
         self.it.wait("the DDL jobs are read", lambda: self.task().get("needs_index_repair"))
 
     def pass_round(self) -> None:
-        began = self.round()["began"]
-        for _ in range(6):
-            self.it.advance(DAY_SECONDS)
-            self.it.wait_archived()
-        self.wait_for_job("a new round", lambda: self.round()["began"] > began and self.round()["next_key"] is None)
+        began = self.it.wait_archived()
+        self.pass_days(6)
+        self.wait_for_job("a check of all keys", lambda: self.oldest_restore() > began)
 
     def test_an_index_build_causes_no_snapshot_and_restores_print_its_sql(self) -> None:
         for _ in range(2):

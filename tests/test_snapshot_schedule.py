@@ -19,7 +19,7 @@ class Schedule(WithCluster):
         for _ in range(2):
             it.advance(DAY_SECONDS)
             it.wait_archived()
-            self.wait_for_job("the log is read back", lambda: self.catalog()["upkeep"]["log_read_until"] >> 18 > (it.client.now() >> 18) - DAY_SECONDS * 1000)
+            self.wait_for_job("the log is read back", lambda: self.evidence().get("log_read_until", 0) >> 18 > (it.client.now() >> 18) - DAY_SECONDS * 1000)
         self.assertEqual(it.logged(TAKEN), 1)
         self.assertIn("by need, at least every 7d", self.status())
 
@@ -64,9 +64,38 @@ class Schedule(WithCluster):
         it.bucket.quota = None
         it.check_restores()
 
+    def test_a_shorter_period_deletes_nothing_until_the_command_of_status_confirms_it(self) -> None:
+        it = self.it
+        it.expects_errors = True
+        it.load(20, 1, 1000, 250)
+        it.protect("--copy-to", it.copy.url)
+        self.wait_for_job("the promises", lambda: self.catalog().get("promises", {}).keys() >= {"retention_seconds", "copies"})
+        for _ in range(3):
+            self.pass_days(1)
+            it.take_snapshot()
+        self.pass_days(1)
+        snapshots = self.catalog()["snapshots"]
+
+        it.retention_days = 1
+        self.restart()
+        self.wait_for_job("the refusal", lambda: "records a retention period of 7d" in self.status())
+        status = self.status()
+        self.assertIn("protected: no", status)
+        self.assertIn("--until -1d --shorten-policy --yes", status)
+        self.assertIn("no `serve` maintains the second copy", status)
+        self.assertEqual(self.catalog()["snapshots"][: len(snapshots)], snapshots)
+
+        it.json("log", "truncate", "-s", it.bucket.url, "--until", "-1d", "--shorten-policy", "--yes")
+        (copy,) = self.catalog()["promises"]["copies"]
+        it.json("release", copy, "-s", it.bucket.url)
+        self.wait_for_job("the protection", lambda: "protected: yes" in self.status())
+        self.assertNotIn("second copy", self.status())
+        self.assertEqual(self.catalog()["promises"]["retention_seconds"], DAY_SECONDS)
+
     def test_two_intact_snapshots_remain_although_a_damaged_state_makes_retention_plan_again(self) -> None:
         it = self.it
         it.expects_errors = True
+        it.retention_days = None
         it.load(20, 1, 1000, 250)
         it.protect()
         it.write(range(20))
@@ -78,7 +107,7 @@ class Schedule(WithCluster):
             it.wait_archived()
             it.take_snapshot()
         _, *expected, newest = self.catalog()["snapshots"]
-        self.wait_for_job("the audits", lambda: self.catalog()["audit"].get("examined") == newest["at"])
+        self.wait_for_job("the audits", lambda: self.evidence().get("examined") == newest["at"])
         end(it.serve, signal.SIGTERM)
 
         files = {path: data for path, data in it.bucket.contents().items() if path.endswith(".sst")}

@@ -30,11 +30,9 @@ SECTIONS = {
             "tikv_pitr_upkeep_failures", "gauge", "attempts", ("task", "work"),
             "consecutive failures of a background job: `index` (indexing metadata files), `snapshots` (creating snapshots from the archive, "
             "`snapshot-from-archive-after`), `sorting` (`[log-sorting]`), `retention` (deleting data outside the retention period), "
-            "`verification` (test restores), `plaintext` (checking that new flushes are encrypted), "
-            "`key_ring` (letting every master key open the log), "
-            "`summaries` (summarizing snapshots for restores), `br_backups` (listing the full backups of BR), `completeness` (checking for gaps), "
-            "`audit` (comparing the log with the cluster), `long_term` (verifying the long-term states), "
-            "`rotation` (checking the daily share of the keys), `log_read_back` and `read_back` (reading new and old files back), "
+            "`check` (all checks of the archive), `verification` (test restores that only another process is configured for), "
+            "`plaintext` (checking that new flushes are encrypted), `key_ring` (letting every master key open the log), "
+            "`summaries` (summarizing snapshots for restores), `br_backups` (listing the full backups of BR), "
             "`hidden_commits` (searching for commits that sidecars do not receive), "
             "`versions` (checking the versions of the stores)",
         ),

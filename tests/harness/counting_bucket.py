@@ -62,6 +62,8 @@ class CountingBucket(http.server.ThreadingHTTPServer):
         # The total size beyond which writes fail.
         self.quota: int | None = None
         self.refuses_snapshots = self.refuses_writes = False
+        # The paths of the objects whose reads fail, as with a bad sector.
+        self.unreadable: set[str] = set()
         # The clients whose reads of snapshot files hang, and those that have met this.
         self.held: set[str] = set()
         self.waiting: set[str] = set()
@@ -167,6 +169,8 @@ class Handler(http.server.BaseHTTPRequestHandler):
     def respond(self, key: str, query: dict[str, str], body: bytes) -> Response:
         objects, uploads = self.server.objects, self.server.uploads
         match self.command:
+            case "GET" if key.removeprefix("archive/") in self.server.unreadable:
+                return error(500, "InternalError")
             case "GET" if "list-type" in query:
                 return self.list_objects(query)
             case "GET" | "HEAD" if key:

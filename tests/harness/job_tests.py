@@ -61,15 +61,29 @@ class WithCluster(unittest.TestCase):
         stored = self.it.bucket.contents(CATALOG)[f"{CATALOG}current"]
         return json.loads(stored[stored.index(b"{") : -DIGEST_BYTES])
 
-    def round(self) -> Any:
-        return self.catalog()["upkeep"]["round"]
+    def evidence(self) -> Any:
+        return self.catalog().get("evidence", {})
 
-    def check_next_share(self) -> None:
-        before = self.round()
-        if before["shares"]:
+    def shares(self) -> int:
+        return self.it.logged("a share of the keys was checked")
+
+    def oldest_restore(self) -> int:
+        """The time since which every key was test-restored."""
+        keys = self.evidence().get("keys", {})
+        return min(check["restored"] for check in keys.values()) if "" in keys else 0
+
+    def pass_days(self, days: int) -> None:
+        for _ in range(days):
             self.it.advance(DAY_SECONDS)
+            self.it.wait_archived()
+
+    def check_next_share(self, parts: int) -> None:
+        """The data has so many equal parts, which share six days."""
+        before = self.shares()
+        if before:
+            self.pass_days(6 // parts)
         self.it.wait_archived()
-        self.wait_for_job("the next share", lambda: self.round()["shares"] > before["shares"] or self.catalog().get("findings"))
+        self.wait_for_job("the next share", lambda: self.shares() > before or self.catalog().get("findings"))
 
     def task(self) -> Any:
         return json.loads(self.command("log", "status", "-u", self.it.cluster.pd, "--json").stdout)["tasks"][0]

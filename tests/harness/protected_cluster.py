@@ -69,7 +69,7 @@ class ProtectedCluster:
         self.client = TxnClient(self.cluster.start().pd)
         # Simulated time since the start.
         self.seconds = 0
-        self.retention_days = RETENTION_DAYS
+        self.retention_days: int | None = RETENTION_DAYS
         # Up to 0.3.0, one process runs all jobs, and test restores follow the clock of the machine.
         self.is_legacy = False
         # Whether a wait continues after a job has failed.
@@ -124,7 +124,9 @@ class ProtectedCluster:
         return process
 
     def start_serve(self, *flags: str) -> None:
-        flags += "-s", self.bucket.url, "--retention", f"{self.retention_days}d", *self.source_flags()
+        flags += "-s", self.bucket.url, *self.source_flags()
+        if self.retention_days:
+            flags += "--retention", f"{self.retention_days}d"
         self.serve = self.spawn("serve", self.settings if self.is_legacy else [*self.settings, NO_CPU_LIMIT], *flags)
 
     def start_helper(self, name: str) -> Process:

@@ -13,6 +13,8 @@ pub enum DamageKind {
     Foreign,
     /// It is intact, and has a form that only a newer version reads.
     Newer,
+    /// The storage delivers other objects, but not this one: it has a bad sector, or is in an archive tier.
+    Unreadable,
 }
 
 /// An object of the archive is missing, cut, or does not hold what its metadata says.
@@ -55,6 +57,17 @@ impl Damage {
         }
     }
 
+    /// The object that a failed read names, which the storage keeps refusing.
+    pub fn unreadable(error: &StorageError) -> Self {
+        Damage {
+            kind: DamageKind::Unreadable,
+            ..Damage::new(
+                &error.path,
+                format!("the object cannot be read: {}", error.detail),
+            )
+        }
+    }
+
     /// Whether the object is intact, and needs a newer version.
     pub fn is_newer(&self) -> bool {
         self.kind == DamageKind::Newer
@@ -67,14 +80,14 @@ impl Damage {
 
     fn adjective(&self) -> &'static str {
         match self.kind {
-            DamageKind::Corrupt | DamageKind::Foreign => "damaged",
+            DamageKind::Corrupt | DamageKind::Foreign | DamageKind::Unreadable => "damaged",
             DamageKind::Newer => "unsupported",
         }
     }
 
     fn advice(&self) -> &'static str {
         match self.kind {
-            DamageKind::Corrupt => {
+            DamageKind::Corrupt | DamageKind::Unreadable => {
                 "recover this object from a copy with `tikv-pitr archive repair -s URL --from COPY`, or restore to a time before it was written"
             }
             DamageKind::Foreign => "delete this object",
@@ -92,6 +105,7 @@ impl Damage {
     pub fn from_read(object: &str, error: StorageError) -> Result<Damage, StorageError> {
         match error.kind {
             StorageErrorKind::NotFound => Ok(Damage::new(object, "the object is missing")),
+            _ if error.is_unreadable() => Ok(Damage::unreadable(&error)),
             _ if error.is_oversized() => Ok(Damage::new(object, error.detail)),
             StorageErrorKind::OutOfRange => {
                 let what = format!("the object is truncated: {}", error.detail);

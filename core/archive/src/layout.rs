@@ -87,11 +87,11 @@ pub const OBJECTS: &[ObjectType] = objects! {
     "tikv-pitr/holds/*", "superseded", No, No, "A pin or a guard of format 1, until the migration";
     "tikv-pitr/ingested/*", "superseded", No, No, "An import note of format 1, until the migration";
     "tikv-pitr/findings/*", "superseded", No, No, "The findings of a copy of format 1, until the migration";
+    "tikv-pitr/last-*.json", "superseded", No, No, "The result of a check of format 1, until the migration";
     "tikv-pitr/metas/*", "meta-index", No, No, "Many metas in one object";
     "tikv-pitr/sorted/*", "sorted-log", No, No, "The log once more, ordered by key";
     "tikv-pitr/start.json", START, Yes, Own, "The key ranges of the log, and whether they were empty";
     "tikv-pitr/raw-keys.json", RAW_KEYS, Yes, No, "RawKV data that the start of the log found";
-    "tikv-pitr/last-*.json", "last-check", No, No, "The result of the last check or verification";
     "tikv-pitr/br-backups.json", "br-backups", No, No, "The last listing of the full backups of BR";
     "tikv-pitr/cost.json", "cost", No, No, "The last measurement of the archive's size";
     "tikv-pitr/pinned.json", "pinned", No, No, "What pins made the last truncation retain";

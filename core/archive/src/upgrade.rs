@@ -6,10 +6,13 @@
 //! | findings also in `catalog-additions`, and in `findings/` of a copy | only the catalog |
 //! | a difference also as an ingest that begins at the last TSO of a millisecond | only a finding |
 //! | a guard for each snapshot that shares files | one [marker](pitr_format::catalog::MARKER) |
+//! | the results of checks in `last-*.json`, and in the catalog's `audit` and `upkeep` | only the catalog's `evidence` and `damage` |
 //! | the `doubt` of a long-term state, with or without `inherited` | only `inherited` |
 //!
 //! Every read of a catalog of format 1 applies [`adopt`] in memory. Until the migration, writers store the result under the old header,
 //! which 0.3.0 and 0.4.0 can read. [`crate::catalog::migrate`] commits it under the new one, and then deletes the superseded objects.
+
+mod results;
 
 use bytes::Bytes;
 use pitr_env::Clock;
@@ -43,10 +46,13 @@ pub(crate) async fn adopt(
     catalog: &mut Catalog,
 ) -> Result<bool, StorageError> {
     let objects = Objects { storage, clock };
-    let (pins, notes, additions) = tokio::try_join!(
+    let (pins, notes, additions, listing, restore, live) = tokio::try_join!(
         objects.read_folder(PINS_DIR),
         objects.read_folder(NOTES_DIR),
-        objects.read(ADDITIONS)
+        objects.read(ADDITIONS),
+        objects.read(results::LISTING),
+        objects.read(results::RESTORE),
+        objects.read(results::LIVE)
     )?;
 
     if catalog.generation == 0 && (!pins.is_empty() || !notes.is_empty() || additions.is_some()) {
@@ -68,6 +74,9 @@ pub(crate) async fn adopt(
         adopt_note(catalog, &name, &bytes);
     }
     adopt_differences(catalog);
+    results::adopt_listing(catalog, listing);
+    results::adopt_run(&mut catalog.evidence.restore, restore);
+    results::adopt_run(&mut catalog.evidence.live, live);
     Ok(additions.is_some())
 }
 
@@ -78,7 +87,7 @@ fn adopt_additions(catalog: &mut Catalog, bytes: &[u8]) {
     for finding in additions.findings() {
         catalog.put_finding(finding);
     }
-    catalog.audit.merge(&additions.audit);
+    catalog.evidence.merge_audits(&additions.evidence);
     catalog.put_logged_ddl(&additions.logged_ddl);
     catalog.long_term = catalog.long_term.take().or(additions.long_term);
 }
@@ -182,8 +191,10 @@ pub(crate) async fn delete_superseded(storage: &dyn Storage) -> Result<(), Stora
             storage.delete(&object.path).await?;
         }
     }
-    if storage.head(ADDITIONS).await?.is_some() {
-        storage.delete(ADDITIONS).await?;
+    for path in [ADDITIONS, results::LISTING, results::RESTORE, results::LIVE] {
+        if storage.head(path).await?.is_some() {
+            storage.delete(path).await?;
+        }
     }
     Ok(())
 }

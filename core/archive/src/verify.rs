@@ -339,6 +339,7 @@ impl Check {
             if let Some(original) = original {
                 if let Some(what) = self.copies.compare(&meta.path, &original).await {
                     self.report.warnings.push(what);
+                    self.report.unlike_index.push(meta.path.clone());
                 }
             }
             self.report.metas += 1;

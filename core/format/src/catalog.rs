@@ -10,8 +10,14 @@
 //! A writer preserves the members that it does not know. A member that readers must understand is named in the list `requires`, and
 //! a reader refuses a catalog with a name that it does not know.
 
+mod damage;
+#[doc(hidden)]
+pub mod evidence;
 mod findings;
+mod first_form;
 mod heads;
+#[doc(hidden)]
+pub mod promises;
 #[doc(hidden)]
 pub mod seal_sums;
 mod unknown;
@@ -25,7 +31,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 
-pub use self::findings::{AuditState, KnownStates};
+pub use self::damage::{DamagedObject, MAX_DAMAGED_OBJECTS, SEVERAL_OF_LOG};
+pub use self::findings::KnownStates;
 pub use self::heads::RecordedHead;
 use self::unknown::Unknown;
 use crate::finding::Finding;
@@ -45,8 +52,6 @@ pub const CATALOG_DIR: &str = "tikv-pitr/catalog/";
 pub const MARKER: &str = "tikv-pitr/holds/format=2.json";
 /// The format of the archives that this version writes.
 pub const FORMAT: u32 = 2;
-/// Damaged objects that are recorded at most.
-pub const MAX_DAMAGED_OBJECTS: usize = 1_000;
 /// Unlogged changes that are recorded at most.
 const MAX_UNLOGGED_CHANGES: usize = 256;
 
@@ -94,7 +99,7 @@ pub struct Catalog {
     /// Keys that were written or removed past the log.
     #[serde(with = "notes")]
     pub gaps: Vec<Ingested>,
-    /// Objects whose content was found to be wrong.
+    /// Objects whose content was found to be wrong, or cannot be read.
     pub damage: Vec<DamagedObject>,
     /// Where the history ends, if the archive was [closed](crate::claim::Claim::closed). Later objects may be those of another cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -122,16 +127,21 @@ pub struct Catalog {
     heads: BTreeMap<String, RecordedHead>,
     #[serde(default)]
     findings: Vec<Finding>,
-    /// See [`AuditState`].
-    #[serde(default)]
-    pub audit: AuditState,
+    /// What the checks have proven.
+    #[doc(hidden)]
+    #[serde(default, skip_serializing_if = "evidence::Evidence::is_empty")]
+    pub evidence: evidence::Evidence,
+    /// What `serve` has to retain and to copy.
+    #[doc(hidden)]
+    #[serde(default, skip_serializing_if = "promises::Promises::is_empty")]
+    pub promises: promises::Promises,
     /// Intervals after the first TSO and up to the second, in which all DDL jobs of TiDB were found to be entirely in the log.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub logged_ddl: Vec<(u64, u64)>,
     /// See [`KnownStates`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub long_term: Option<KnownStates>,
-    /// The progress of the periodic checks.
+    /// The schedule of the jobs.
     #[doc(hidden)]
     #[serde(default, skip_serializing_if = "upkeep::Upkeep::is_empty")]
     pub upkeep: upkeep::Upkeep,
@@ -242,18 +252,6 @@ pub struct HoldEntry {
     pub made: Ts,
 }
 
-/// An object whose content was found to be wrong.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct DamagedObject {
-    /// Its path.
-    pub object: String,
-    /// What is wrong with it.
-    pub what: String,
-    /// For an object of the log: the checkpoint when it was found. Its records are not later.
-    #[serde(with = "TsNumber")]
-    pub log_until: Ts,
-}
-
 impl Catalog {
     /// The stored form.
     pub fn encode(&self) -> Bytes {
@@ -294,6 +292,9 @@ impl Catalog {
             Some(_) => Form::First,
             None => Form::FirstWithoutFindings,
         };
+        if is_first {
+            first_form::adopt(&mut catalog, &document).map_err(|error| damaged(&error))?;
+        }
         Ok(catalog)
     }
 
@@ -359,13 +360,6 @@ impl Catalog {
         }
     }
 
-    /// Adds a damaged object, unless it is known or [`MAX_DAMAGED_OBJECTS`] are.
-    pub fn put_damage(&mut self, found: &DamagedObject) {
-        if !self.is_damaged(&found.object) && self.damage.len() < MAX_DAMAGED_OBJECTS {
-            self.damage.push(found.clone());
-        }
-    }
-
     /// Adds an unlogged change. If there are too many, the two closest ones of a kind are joined.
     pub fn put_unlogged(&mut self, change: UnloggedChange) {
         if !self.unlogged.contains(&change) {
@@ -386,11 +380,6 @@ impl Catalog {
             self.unlogged[next].from = self.unlogged[first].from.min(self.unlogged[next].from);
             self.unlogged.remove(first);
         }
-    }
-
-    /// Whether an object is known to be damaged.
-    pub fn is_damaged(&self, object: &str) -> bool {
-        self.damage.iter().any(|known| known.object == object)
     }
 }
 
@@ -479,7 +468,7 @@ mod tests {
         assert!(catalog.is_foreign("bases/50/"));
         assert_eq!(catalog.form, Form::FirstWithoutFindings);
 
-        let added = r#","findings":[],"audit":{"examined":0,"confirmed":0}}"#;
+        let added = r#","findings":[]}"#;
         let extended = [&TEXT[..TEXT.len() - 1], added].concat();
         assert_eq!(
             catalog.encode(),
@@ -487,6 +476,30 @@ mod tests {
         );
         catalog.make_current();
         assert_eq!(catalog.encode(), sealed::seal(HEADER, extended.as_bytes()));
+    }
+
+    #[test]
+    fn the_audits_and_the_retention_period_of_the_first_form_are_adopted_and_stay_until_the_migration()
+     {
+        let added = r#","findings":[],"audit":{"examined":30,"confirmed":10,"differed":30,"differed_again":30},
+            "upkeep":{"cadence":{"retention_seconds":60},"log_read_at":21,"snapshots":{"bases/20/":{"began":22,"audited":0}},
+            "keys":{"":{"restored":23,"snapshot":20,"compared":23}}}}"#;
+        let text = [&TEXT[..TEXT.len() - 1], added].concat();
+        let mut catalog = Catalog::decode(&sealed::seal(FIRST_HEADER, text.as_bytes())).unwrap();
+        let has_audit =
+            |catalog: &Catalog| String::from_utf8_lossy(&catalog.encode()).contains(r#""audit":{"#);
+        assert!(has_audit(&catalog));
+
+        catalog.make_current();
+        assert!(!has_audit(&catalog));
+        let migrated = Catalog::decode(&catalog.encode()).unwrap();
+        let evidence = &migrated.evidence;
+        assert_eq!(evidence.unconfirmed_since(), Some(Ts::new(30)));
+        assert_eq!(evidence.confirmed(), Ts::new(10));
+        assert_eq!(evidence.log_read_at, Ts::new(21));
+        assert_eq!(evidence.snapshots["bases/20/"].began, Ts::new(22));
+        assert_eq!(evidence.keys.oldest("", "").restored, Ts::new(23));
+        assert_eq!(migrated.promises.retention_seconds, Some(60));
     }
 
     #[test]

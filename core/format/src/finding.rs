@@ -46,6 +46,8 @@ pub enum FindingKind {
     Difference,
     /// Range deletes and ingested files could not be detected in the interval.
     Unmonitored,
+    /// A snapshot ends the interval, and could not be compared with its log.
+    Uncompared,
     /// A kind of a later version. It leaves the interval unproven; one that demands more is also a required feature of the catalog.
     Other(String),
 }
@@ -97,6 +99,7 @@ impl From<String> for FindingKind {
             "history_lost" => FindingKind::HistoryLost,
             "difference" => FindingKind::Difference,
             "unmonitored" => FindingKind::Unmonitored,
+            "uncompared" => FindingKind::Uncompared,
             _ => FindingKind::Other(name),
         }
     }
@@ -108,6 +111,7 @@ impl From<FindingKind> for String {
             FindingKind::HistoryLost => "history_lost".to_owned(),
             FindingKind::Difference => "difference".to_owned(),
             FindingKind::Unmonitored => "unmonitored".to_owned(),
+            FindingKind::Uncompared => "uncompared".to_owned(),
             FindingKind::Other(name) => name,
         }
     }

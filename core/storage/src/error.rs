@@ -54,6 +54,8 @@ pub enum Cause {
     Unconditional,
     /// See [`StorageError::is_oversized`].
     Oversized,
+    /// See [`StorageError::is_unreadable`].
+    Unreadable,
     /// See [`StorageError::no_key`].
     NoKey,
     /// See [`StorageError::of_key`].
@@ -99,10 +101,10 @@ pub fn if_exists<T>(result: Result<T, StorageError>) -> Result<Option<T>, Storag
     }
 }
 
-/// For the read of a record that is never empty, so that its reader treats an oversized one like any other damage.
+/// For the read of a record that is never empty, so that its reader treats an oversized or unreadable one like any other damage.
 pub fn empty_if_oversized(read: Result<Bytes, StorageError>) -> Result<Bytes, StorageError> {
     match read {
-        Err(error) if error.is_oversized() => {
+        Err(error) if error.is_oversized() || error.is_unreadable() => {
             tracing::warn!("{error}");
             Ok(Bytes::new())
         }
@@ -205,6 +207,11 @@ impl StorageError {
     /// Whether the object exceeds its [size limit](crate::size_limit), and was not read.
     pub fn is_oversized(&self) -> bool {
         self.cause == Cause::Oversized
+    }
+
+    /// Whether reads of this object keep failing while the storage delivers others, as with a bad sector.
+    pub fn is_unreadable(&self) -> bool {
+        self.cause == Cause::Unreadable
     }
 
     /// Whether the object cannot be replaced or deleted because of a retention policy or a hold.

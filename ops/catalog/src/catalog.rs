@@ -32,7 +32,7 @@ use crate::snapshot_folders::read_optional;
 /// must not take it without them.
 const EXPIRED_CHANGES: usize = 64;
 /// How long a reader waits to record what it has found.
-const READER_TIMEOUT: Duration = Duration::from_secs(5);
+pub(crate) const READER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Opens an archive for [`record`].
 pub async fn open(storage: &SharedStorage) -> Result<Archive, Failure> {
@@ -46,7 +46,7 @@ pub async fn record(archive: &Archive, change: impl Fn(&mut Catalog)) -> Result<
 }
 
 /// [`record`] for a caller that does not have to write, and so must not lock older programs out.
-async fn record_in_any_format(
+pub(crate) async fn record_in_any_format(
     archive: &Archive,
     change: impl Fn(&mut Catalog),
 ) -> Result<Catalog, Failure> {
@@ -240,7 +240,10 @@ pub fn truncate(catalog: &mut Catalog, until: Ts) {
             .iter()
             .any(|entry| entry.folder == *folder)
     };
-    catalog.upkeep.snapshots.retain(|folder, _| remains(folder));
+    catalog
+        .evidence
+        .snapshots
+        .retain(|folder, _| remains(folder));
     let expired = catalog
         .unlogged
         .iter()

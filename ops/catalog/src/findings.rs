@@ -11,16 +11,19 @@ use crate::catalog;
 
 /// Records findings. A writer of the log calls this before its checkpoint passes them.
 pub async fn record(archive: &Archive, findings: &[Finding]) -> Result<(), Failure> {
-    let add = |catalog: &mut Catalog| {
-        for finding in findings {
-            if catalog.key_ring.is_some() {
-                catalog.put_finding(&finding.clone().concealed());
-            } else {
-                catalog.put_finding(finding);
-            }
-        }
-    };
+    let add = |catalog: &mut Catalog| put(catalog, findings);
     catalog::record(archive, add).await.map(drop)
+}
+
+/// Adds findings to a catalog, without the keys that an encrypted archive must not show.
+pub fn put(catalog: &mut Catalog, findings: &[Finding]) {
+    for finding in findings {
+        if catalog.key_ring.is_some() {
+            catalog.put_finding(&finding.clone().concealed());
+        } else {
+            catalog.put_finding(finding);
+        }
+    }
 }
 
 /// Ends the intervals in which a detector is blind. Without an `end` they are withdrawn, because the detector has caught up with them.

@@ -4,11 +4,11 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use pitr_archive::inventory::{Inventory, LastCheck, Query};
+use pitr_archive::inventory::{Inventory, Query};
 use pitr_archive::open::ArchiveInfo;
 use pitr_archive::plan::KeyIndexLimits;
 use pitr_archive::snapshots::Snapshot;
-use pitr_archive::{Archive, ArchiveError, Damage, Env};
+use pitr_archive::{Archive, ArchiveError, Env};
 use pitr_failure::Failure;
 use pitr_format::Ts;
 use pitr_format::catalog::{Catalog, DamagedObject};
@@ -18,7 +18,7 @@ use pitr_restore_worker::sst::Tables;
 use pitr_storage::SharedStorage;
 
 use crate::listing_cache::ListingCache;
-use crate::states::damage as state_damage;
+use crate::unreadable::ReadProbe;
 use crate::{base, catalog};
 
 /// See the module. Clones share the damage that they find.
@@ -38,6 +38,8 @@ pub struct Timeline {
     pub tables: Tables,
     /// Losses that are found are not recorded in the archive.
     pub is_read_only: bool,
+    /// In a job of `serve`: the time of PD when the work began.
+    pub job_time: Option<Ts>,
     /// When queries use the key sections of the index.
     pub key_index: KeyIndexLimits,
 }
@@ -46,6 +48,11 @@ impl Timeline {
     /// Opens an archive.
     pub async fn open(storage: SharedStorage, env: Env) -> Result<Self, Failure> {
         Timeline::of(Box::pin(Archive::open(storage, env)).await?).await
+    }
+
+    /// Opens an archive for work that no [unreadable](ReadProbe) object may stop.
+    pub async fn open_probing(storage: SharedStorage, env: Env) -> Result<Self, Failure> {
+        Timeline::open(ReadProbe::new(storage, &env), env).await
     }
 
     /// Opens the archive again, with the same settings.
@@ -76,6 +83,7 @@ impl Timeline {
             temp_dir: None,
             tables: Tables::rocks(),
             is_read_only: false,
+            job_time: None,
             key_index: KeyIndexLimits::default(),
             archive,
         })
@@ -96,9 +104,8 @@ impl Timeline {
         let Some(cache) = &self.listing_cache else {
             return Box::pin(Inventory::load(archive, query)).await;
         };
-        let check = LastCheck::read(self.storage()).await?;
         let listed = cache.objects(archive).await?;
-        Box::pin(Inventory::load_with(archive, query, check, &listed)).await
+        Box::pin(Inventory::load_with(archive, query, &listed)).await
     }
 
     /// Returns the same timeline for another view of its archive, such as one with a later checkpoint.
@@ -147,66 +154,12 @@ impl Timeline {
         self.damage.lock().clone()
     }
 
-    /// Records the result of checking the files of snapshots: in the index for long-term states, and in the catalog for others.
-    pub async fn record_check(
-        &self,
-        was_read: impl Fn(&str) -> bool,
-        states: &[Arc<pitr_archive::states::State>],
-        found: &[Damage],
-        now: Ts,
-    ) -> Result<(), Failure> {
-        let is_of_state =
-            |damage: &Damage| damage.object.starts_with(pitr_archive::states::STATES_DIR);
-        let (of_states, others): (Vec<_>, Vec<_>) = found.iter().cloned().partition(is_of_state);
-        self.record_damage(was_read, others.iter().map(of_snapshot).collect())
-            .await;
-        if !self.is_read_only {
-            Box::pin(state_damage::record(
-                self.storage(),
-                states,
-                &of_states,
-                now,
-            ))
-            .await?;
-        }
-        Ok(())
-    }
-
-    /// Records that a file of a snapshot is damaged.
-    pub async fn record_snapshot_damage(&self, damage: &Damage) {
-        self.record_damage(|_| false, vec![of_snapshot(damage)])
-            .await;
-    }
-
-    /// Records that the objects for which `was_read` is true were read completely, and that of these only `found` are damaged.
-    /// Returns false if that changes the catalog, and it could not be written.
-    pub async fn record_damage(
-        &self,
-        was_read: impl Fn(&str) -> bool,
-        found: Vec<DamagedObject>,
-    ) -> bool {
-        let (mut intact, others): (Vec<_>, Vec<_>) = self
-            .known_damage()
-            .into_iter()
-            .partition(|known| was_read(&known.object));
-        intact.retain(|known| !found.contains(known));
-        *self.damage.lock() = [&others[..], &found].concat();
-        if intact.is_empty() && found.is_empty() {
-            return true;
-        }
-
-        let change = |catalog: &mut Catalog| {
-            catalog.damage.retain(|known| !intact.contains(known));
-            found.iter().for_each(|damage| catalog.put_damage(damage));
-        };
-        !self.is_read_only && catalog::record_if_writable(&self.archive, change).await
-    }
-}
-
-fn of_snapshot(damage: &Damage) -> DamagedObject {
-    DamagedObject {
-        object: damage.object.clone(),
-        what: damage.what.clone(),
-        log_until: Ts::ZERO,
+    /// Applies a change of the catalog to the known damage, and returns whether that has changed.
+    pub(crate) fn change_known_damage(&self, change: impl Fn(&mut Catalog)) -> bool {
+        let mut known = self.damage.lock();
+        let mut changed = Catalog::default();
+        changed.damage.clone_from(&known);
+        change(&mut changed);
+        std::mem::replace(&mut *known, changed.damage) != *known
     }
 }

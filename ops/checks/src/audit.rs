@@ -3,26 +3,28 @@
 //! Chains and seals prove that the archive has what its writer received. Only the cluster can show that the writer received everything,
 //! and a snapshot is its independent account. Both states are read from the archive: by a digest, and if that differs, key by key.
 
+mod judgment;
+
 use std::collections::BTreeSet;
 use std::path::Path;
 
+use bytes::Bytes;
 use futures::future::try_join_all;
-use pitr_archive::Archive;
 use pitr_archive::inventory::Inventory;
-use pitr_archive::verdict::{Cause, Facts, Gap, Origin};
-use pitr_catalog::{Timeline, base, catalog, doubts, findings};
+use pitr_archive::verdict::{Facts, Origin};
+use pitr_catalog::{Timeline, base, catalog, findings};
 use pitr_failure::{Code, Exit, Failure};
 use pitr_format::Ts;
-use pitr_format::catalog::upkeep::Reading;
-use pitr_format::catalog::{Catalog, SnapshotEntry, UnloggedKind};
+use pitr_format::catalog::evidence::Reading;
+use pitr_format::catalog::{Catalog, SnapshotEntry};
 use pitr_format::finding::{Finding, FindingKind};
-use pitr_notation::plural::counted;
 use pitr_notation::time;
-
-use super::difference::explanations;
-use super::differing_keys::{Differences, DifferingKeys};
-pub use super::replayed_state::{AuditPart, AuditedPart};
 use pitr_snapshots::key_parts::{self, KeyPart};
+
+use self::judgment::{Judgment, judge};
+use super::difference::last_compared;
+use super::differing_keys::{Differences, Runs};
+pub use super::replayed_state::{AuditPart, AuditedPart};
 
 /// How far back the first audit begins. An older archive may have years of snapshots, and retention waits while they are compared.
 const FIRST_AUDIT_REACH_MS: u64 = 8 * 24 * 60 * 60 * 1000;
@@ -34,7 +36,7 @@ pub enum Outcome {
     Confirmed,
     /// It does not, and these findings were recorded.
     Differs(Vec<Finding>),
-    /// The snapshot can say nothing about the log, for this reason.
+    /// The snapshot cannot confirm the log, for this reason. What remains unproven was recorded.
     NotCompared(String),
 }
 
@@ -45,7 +47,7 @@ pub fn newest_pending(catalog: &Catalog, settled: Ts) -> Option<Ts> {
         entry.list_digest.is_some() && !entry.read_until.is_zero() && entry.read_until <= settled
     };
     let newest = catalog.snapshots.iter().rfind(is_complete)?;
-    (newest.at > catalog.audit.examined).then_some(newest.at)
+    (newest.at > catalog.evidence.examined).then_some(newest.at)
 }
 
 /// Plans the audit of the oldest snapshot that is pending; `None` if there is none yet.
@@ -60,7 +62,10 @@ pub async fn plan_next(
     let Some(snapshot) = next_snapshot(timeline, &inventory, settled) else {
         // Those that are left cannot be used.
         if let Some(newest) = newest_pending(timeline.archive().catalog(), settled) {
-            record(timeline, newest, None, false).await?;
+            let skip = |catalog: &mut Catalog| {
+                catalog.evidence.examined = catalog.evidence.examined.max(newest)
+            };
+            catalog::record(timeline.archive(), skip).await?;
         }
         return Ok(None);
     };
@@ -85,108 +90,216 @@ pub async fn audit(
 ) -> Result<Outcome, Failure> {
     let plan = Plan::new(timeline, facts, snapshot, vec![KeyPart::default()]);
     let results = try_join_all(plan.parts.iter().map(|part| part.run(timeline, temp_dir))).await;
-    let outcome = plan.outcome(timeline, results).await?;
-    record(timeline, snapshot.at, Some(&outcome), true).await?;
-    Ok(outcome)
+    let judgment = plan.judge(timeline, results).await?;
+    let has_findings = judgment.has_differed || !judgment.unproven.is_empty();
+    match plan.record(timeline, &judgment, None).await {
+        // The truncation that waits for this result is what makes room.
+        Err(failure) if failure.code == Code::StorageFull && !has_findings => {}
+        recorded => recorded?,
+    }
+    Ok(judgment.outcome)
 }
 
 /// The audit of one snapshot.
 pub struct Plan {
     /// The snapshot.
     pub snapshot: Origin,
-    /// Its predecessor, or the reason why the two cannot be compared.
-    previous: Result<Origin, String>,
+    /// Its predecessor, if it has one that can be used.
+    previous: Option<Origin>,
+    /// The time after which it ends the log: that of its predecessor, or of one that is lost.
+    after: Option<Ts>,
     /// The work, which any process can do.
     pub parts: Vec<AuditPart>,
 }
 
 impl Plan {
     fn new(timeline: &Timeline, facts: &Facts, snapshot: Origin, keys: Vec<KeyPart>) -> Self {
-        let previous = predecessor(timeline, facts, snapshot);
+        let catalog = timeline.archive().catalog();
+        let previous = predecessor(catalog, facts, snapshot);
         let part = |keys| {
-            let previous = previous.as_ref().ok()?;
+            let origins = [previous?, snapshot];
+            let range_deletes = judgment::range_deletes(facts, origins);
             Some(AuditPart {
-                previous: previous.is_snapshot.then_some(previous.at.get()),
+                previous: origins[0].is_snapshot.then_some(origins[0].at.get()),
                 snapshot: snapshot.at.get(),
                 keys,
+                range_deletes_after: range_deletes
+                    .iter()
+                    .fold(Ts::MAX, |first, gap| first.min(gap.after))
+                    .get(),
+                has_gap: !judgment::refusals(facts, origins).is_empty(),
             })
         };
+        let finished = catalog
+            .snapshots
+            .iter()
+            .filter(|it| it.list_digest.is_some());
+        let lost = finished.map(|it| it.at).rfind(|at| *at < snapshot.at);
         Plan {
             parts: keys.into_iter().filter_map(part).collect(),
+            after: previous.map(|origin| origin.based_on).or(lost),
             snapshot,
             previous,
         }
     }
 
-    /// Judges and records the results of all parts. `reading` is when they ran.
+    /// Judges and records the results of all parts. `reading` is when they ran. Returns `None` if the predecessor has turned out to be
+    /// damaged, so that the audit has to be planned again.
     pub async fn finish(
         &self,
         timeline: &Timeline,
         results: Result<Vec<AuditedPart>, Failure>,
         reading: Reading,
-    ) -> Result<Outcome, Failure> {
-        let folders: BTreeSet<_> = results
-            .iter()
-            .flatten()
-            .filter_map(|part| part.folder.clone())
-            .collect();
-        let outcome = self.outcome(timeline, results).await?;
-        if let (Some(folder), 1) = (folders.first(), folders.len()) {
-            let note = |catalog: &mut Catalog| {
-                catalog.upkeep.snapshots.insert(folder.clone(), reading);
-            };
-            catalog::record(timeline.archive(), note).await?;
+    ) -> Result<Option<Outcome>, Failure> {
+        if results.as_ref().is_err_and(is_loss) {
+            let facts = timeline.inventory(None).await?.facts;
+            let is_usable = |origin: Origin| facts.origins().any(|it| it.at == origin.at);
+            if !self
+                .previous
+                .into_iter()
+                .chain([self.snapshot])
+                .all(is_usable)
+            {
+                return Ok(None);
+            }
         }
-        record(timeline, self.snapshot.at, Some(&outcome), false).await?;
-        Ok(outcome)
+
+        let parts = results.iter().flatten();
+        let folders: BTreeSet<_> = parts.filter_map(|part| part.folder.clone()).collect();
+        let read = folders.first().filter(|_| folders.len() == 1);
+        let judgment = self.judge(timeline, results).await?;
+        self.record(timeline, &judgment, read.map(|folder| (folder, reading)))
+            .await?;
+        Ok(Some(judgment.outcome))
     }
 
-    async fn outcome(
+    /// Ends an audit that keeps failing, so that it does not hold up the later ones.
+    pub async fn give_up(
+        &self,
+        timeline: &Timeline,
+        failure: &Failure,
+    ) -> Result<Outcome, Failure> {
+        let judgment = Judgment::not_compared(failure.what.clone());
+        self.record(timeline, &judgment, None).await?;
+        Ok(judgment.outcome)
+    }
+
+    async fn judge(
         &self,
         timeline: &Timeline,
         results: Result<Vec<AuditedPart>, Failure>,
-    ) -> Result<Outcome, Failure> {
-        let (previous, results) = match (&self.previous, results) {
-            (Err(reason), _) => return Ok(Outcome::NotCompared(reason.clone())),
-            // The reader has recorded the loss, and no retry would get past it.
-            (_, Err(failure)) if matches!(failure.exit(), Exit::Gap | Exit::Damage) => {
-                return Ok(Outcome::NotCompared(failure.one_line()));
+    ) -> Result<Judgment, Failure> {
+        let (previous, results) = match (self.previous, results) {
+            (None, _) => {
+                return Ok(Judgment::not_compared(
+                    "no usable snapshot precedes it".to_owned(),
+                ));
             }
-            (Ok(previous), results) => (*previous, results?),
+            // The reader has recorded the loss, and no retry would get past it.
+            (_, Err(failure)) if is_loss(&failure) => {
+                return Ok(Judgment::not_compared(failure.what));
+            }
+            (Some(previous), results) => (previous, results?),
         };
-        let mut differing = results.into_iter().filter_map(|part| part.differences);
-        let Some(mut differences) = differing.next() else {
-            return Ok(Outcome::Confirmed);
-        };
-        differing.for_each(|other| differences.extend(other));
+        let mut differences = Differences::default();
+        for part in results {
+            match part.differences {
+                Some(found) => differences.extend(found),
+                None => differences.runs.extend(Runs::of_key(false)),
+            }
+        }
 
         // The comparison may have taken hours, in which a change can have been recorded or the log truncated.
         let current = timeline.clone().reopen().await?;
         let facts = current.inventory(Some(self.snapshot.at)).await?.facts;
-        Ok(judge(&differences, [previous, self.snapshot], facts))
+        Ok(judge(&differences, [previous, self.snapshot], &facts))
+    }
+
+    /// `read` is a folder whose files were all found intact.
+    async fn record(
+        &self,
+        timeline: &Timeline,
+        judgment: &Judgment,
+        read: Option<(&String, Reading)>,
+    ) -> Result<(), Failure> {
+        let at = self.snapshot.at;
+        let change = |catalog: &mut Catalog| {
+            if !judgment
+                .unproven
+                .iter()
+                .any(|(keys, _)| *keys == Default::default())
+            {
+                // An earlier attempt may have lacked an object.
+                catalog.retain_findings(|it| it.kind != FindingKind::Uncompared || it.to != at);
+            }
+            findings::put(catalog, &self.unproven(catalog, judgment));
+            match &judgment.outcome {
+                Outcome::Confirmed => catalog.evidence.confirm(at),
+                Outcome::Differs(found) => findings::put(catalog, found),
+                Outcome::NotCompared(_) => {}
+            }
+
+            let evidence = &mut catalog.evidence;
+            if judgment.has_differed {
+                evidence.put_difference(at);
+            }
+            evidence.examined = evidence.examined.max(at);
+            if let Some((folder, reading)) = read {
+                evidence.snapshots.insert(folder.clone(), reading);
+            }
+        };
+        catalog::record(timeline.archive(), change).await.map(drop)
+    }
+
+    /// Nothing can compare the log later, because the cluster has only newer data. So it is unproven from the last comparison of each key.
+    fn unproven(&self, catalog: &Catalog, judgment: &Judgment) -> Vec<Finding> {
+        let at = self.snapshot.at;
+        let mut found: Vec<Finding> = Vec::new();
+        for ((start, end), reason) in &judgment.unproven {
+            let mut detail = format!(
+                "the log could not be compared with the snapshot of {}",
+                time::show(at).to_second()
+            );
+            // The reason may quote a key, and the catalog is not encrypted.
+            if catalog.key_ring.is_none() {
+                detail = format!("{detail}: {reason}");
+            }
+            let [start, end] = [start, end].map(hex::encode);
+            for (start, end, _) in catalog.evidence.keys.pieces(&start, &end) {
+                let [start, end] =
+                    [start, end].map(|key| Bytes::from(hex::decode(key).unwrap_or_default()));
+                let keys = (start, end);
+                let from = self.after.unwrap_or(at).max(last_compared(catalog, &keys));
+                match found.last_mut() {
+                    _ if from >= at => {}
+                    Some(last) if last.from == from && last.end == keys.0 => last.end = keys.1,
+                    _ => found.push(
+                        Finding::new(FindingKind::Uncompared, (from, at), &detail).of_keys(keys),
+                    ),
+                }
+            }
+        }
+        found
     }
 }
 
-fn predecessor(timeline: &Timeline, facts: &Facts, snapshot: Origin) -> Result<Origin, String> {
-    let mut previous = facts
-        .origins()
-        .rfind(|origin| origin.at < snapshot.at)
-        .ok_or("no snapshot precedes it")?;
+fn is_loss(failure: &Failure) -> bool {
+    matches!(failure.exit(), Exit::Gap | Exit::Damage)
+}
+
+fn predecessor(catalog: &Catalog, facts: &Facts, snapshot: Origin) -> Option<Origin> {
+    let mut previous = facts.origins().rfind(|origin| origin.at < snapshot.at)?;
     // If the snapshot behind a derived one has expired, a difference would otherwise reach back to the oldest long-term state.
-    let confirmed = timeline.archive().catalog().audit.confirmed;
+    let confirmed = catalog.evidence.confirmed();
     previous.based_on = previous.based_on.max(confirmed.min(previous.at));
-    let verdict = facts.judge_from(previous, snapshot.read_until);
-    let range_delete = verdict
-        .gaps()
-        .find(|gap| gap.cause.is_unlogged(UnloggedKind::RangeDelete));
-    range_delete.map_or(Ok(previous), |gap| Err(doubts::describe(gap)))
+    Some(previous)
 }
 
 /// Returns the times of the origin that the next audit reads, and of its snapshot.
 pub fn next_pair(catalog: &Catalog, facts: &Facts) -> Option<(Ts, Ts)> {
     let newest = newest_pending(catalog, Ts::MAX)?;
     let is_pending = |next: &Origin| {
-        next.based_on == next.at && catalog.audit.examined < next.at && next.at <= newest
+        next.based_on == next.at && catalog.evidence.examined < next.at && next.at <= newest
     };
     let (previous, next) = facts
         .origins()
@@ -195,22 +308,9 @@ pub fn next_pair(catalog: &Catalog, facts: &Facts) -> Option<(Ts, Ts)> {
     Some((previous.at, next.at))
 }
 
-/// Records that the cluster equals a restore to `at`, if audits have doubted its log. One that begins with a later snapshot of the
-/// cluster says nothing about the log before that.
-pub async fn confirm_live(archive: &Archive, at: Ts, based_on: Option<Ts>) {
-    let audit = archive.catalog().audit;
-    let change = |catalog: &mut Catalog| catalog.audit.confirmed = at.max(catalog.audit.confirmed);
-    if audit.unconfirmed_since().is_some()
-        && based_on.is_some_and(|based_on| based_on <= audit.examined && audit.examined < at)
-        && let Err(failure) = catalog::record(archive, change).await
-    {
-        tracing::warn!(reason = failure.one_line(), "the log remains unconfirmed");
-    }
-}
-
 fn next_snapshot(timeline: &Timeline, inventory: &Inventory, settled: Ts) -> Option<Origin> {
     let archive = timeline.archive();
-    let examined = archive.catalog().audit.examined;
+    let examined = archive.catalog().evidence.examined;
     let pending: Vec<_> = inventory
         .usable()
         .filter(|snapshot| snapshot.derivation.is_none() && snapshot.at > examined)
@@ -231,183 +331,9 @@ fn choose_next(pending: &[Origin], examined: Ts, settled: Ts) -> Option<Origin> 
         .copied()
 }
 
-async fn record(
-    timeline: &Timeline,
-    at: Ts,
-    outcome: Option<&Outcome>,
-    may_skip: bool,
-) -> Result<(), Failure> {
-    // The findings come first, so that an interruption only repeats the comparison.
-    if let Some(Outcome::Differs(found)) = outcome {
-        findings::record(timeline.archive(), found).await?;
-    }
-
-    let change = |catalog: &mut Catalog| {
-        let audit = &mut catalog.audit;
-        match outcome {
-            Some(Outcome::Confirmed) => audit.confirmed = audit.confirmed.max(at),
-            Some(Outcome::Differs(_)) if audit.differed < Some(at.get()) => {
-                let previous = audit.differed.replace(at.get());
-                if previous > Some(audit.confirmed.get()) {
-                    audit.differed_again = audit.differed;
-                }
-            }
-            _ => {}
-        }
-        audit.examined = audit.examined.max(at);
-    };
-    match catalog::record(timeline.archive(), change).await {
-        // The truncation that waits for this result is what makes room.
-        Err(failure) if failure.code == Code::StorageFull && may_skip => Ok(()),
-        recorded => recorded.map(drop),
-    }
-}
-
-fn judge(differences: &Differences, origins: [Origin; 2], facts: Facts) -> Outcome {
-    let [previous, snapshot] = origins;
-    let is_ingest = |gap: &Gap| {
-        gap.cause.is_unlogged(UnloggedKind::Ingest)
-            && previous.based_on < gap.up_to
-            && gap.after < snapshot.read_until
-    };
-    let has_ingest = facts.gaps().iter().any(is_ingest);
-    let has_new_index = differences.new_index_entries.count() > 0;
-    let mut found = findings_of(&differences.unexplained, origins, &facts);
-    found.retain(|finding| {
-        let known = explanations(
-            &facts,
-            previous,
-            finding,
-            (snapshot.at, snapshot.read_until),
-        );
-        // The index accounts for the ingests, so they explain no other key. Imports of rows are recorded with their keys.
-        let mut others = known
-            .iter()
-            .filter(|gap| !(has_new_index && is_ingest(gap)));
-        !others.any(|gap| may_explain(gap, finding, snapshot))
-    });
-    if !found.is_empty() {
-        return Outcome::Differs(found);
-    }
-
-    let reason = if differences.unexplained.count() > 0 {
-        "it differs by changes that are already recorded"
-    } else if differences.undecided > 0 {
-        "it differs in keys that TiDB may have dropped or ingested, and has no readable schema that shows this"
-    } else if has_new_index && !has_ingest {
-        "the log lacks entries of a new index, and no ingest is recorded"
-    } else {
-        return Outcome::Confirmed;
-    };
-    Outcome::NotCompared(reason.to_owned())
-}
-
-fn may_explain(gap: &Gap, finding: &Finding, snapshot: Origin) -> bool {
-    match gap.cause {
-        // Its effects that no log has were judged by the schema.
-        Cause::Unlogged(change) if change.kind == UnloggedKind::SchemaChange => false,
-        // The log lacked a commit before this change was made.
-        Cause::Unlogged(_) => gap.after < finding.to || finding.to >= snapshot.at,
-        // A comparison with the running cluster cannot date the loss, which this finding does.
-        Cause::Diverged(_) => gap.up_to <= finding.to,
-        _ => true,
-    }
-}
-
-/// Restores are certainly wrong from the first commit that the log lacks, and may be wrong before.
-fn findings_of(
-    differing: &DifferingKeys,
-    [previous, snapshot]: [Origin; 2],
-    facts: &Facts,
-) -> Vec<Finding> {
-    let from = previous.based_on;
-    let detail = format!(
-        "the snapshot of {} differs from the log in {}",
-        time::show(snapshot.at).to_second(),
-        counted(differing.count(), "key")
-    );
-
-    let verdict = facts.judge_from(snapshot, snapshot.read_until);
-    let was_blind = verdict
-        .gaps()
-        .any(|gap| matches!(gap.cause, Cause::Unmonitored(_)));
-
-    let mut findings = Vec::new();
-    for range in differing.ranges() {
-        let is_dated = from < range.first_commit && range.first_commit < snapshot.at;
-        // A finding that ends before the start of the log is dropped, although a derived snapshot has inherited the loss.
-        let to = if is_dated {
-            range
-                .first_commit
-                .max(facts.log_start.next())
-                .min(snapshot.at)
-        } else if was_blind && range.is_only_in_archive {
-            // A range delete may have removed the keys from the snapshot instead, so this one ends nothing.
-            snapshot.read_until
-        } else {
-            snapshot.at
-        };
-        // Long-term states before the log need the real time.
-        let earlier = (is_dated && range.first_commit < to).then_some(range.first_commit);
-        for to in earlier.into_iter().chain([to]) {
-            let finding = Finding::new(FindingKind::Difference, (from, to), &detail);
-            findings.push(finding.of_keys(range.bounds()));
-        }
-    }
-    findings
-}
-
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
-    use pitr_format::catalog::UnloggedChange;
-
     use super::*;
-    use crate::differing_keys::Comparison::{self, OnlyInArchive, OnlyInCluster};
-    use crate::differing_keys::{Collector, Schemas};
-    use crate::tidb_schema::Schema;
-    use crate::tidb_schema::fixture::{entry, row, schema};
-
-    /// Table 7 has gained the index 2, and table 8 was dropped.
-    fn changed_schemas() -> Schemas {
-        Schemas {
-            before: schema(&[
-                r#"{"id": 7, "index_info": [{"id": 1, "state": 5}]}"#,
-                r#"{"id": 8}"#,
-            ]),
-            current: schema(&[
-                r#"{"id": 7, "index_info": [{"id": 1, "state": 5}, {"id": 2, "state": 5}]}"#,
-            ]),
-        }
-    }
-
-    /// Judges the log between snapshots at the seconds 100 and 200.
-    fn outcome(
-        schemas: Schemas,
-        keys: &[(Vec<u8>, Comparison)],
-        ingest_second: Option<u64>,
-    ) -> &'static str {
-        let at = |second: u64| Ts::compose(second * 1000, 0);
-        let mut facts = Facts::of_log(at(1), Some(at(300)), false);
-        facts.add_gaps(ingest_second.map(|second| {
-            let (kind, from, to) = (UnloggedKind::Ingest, at(second), at(second + 1));
-            let change = UnloggedChange { kind, from, to };
-            Gap::new((from, to), Cause::Unlogged(change))
-        }));
-
-        let mut collector = Collector::new(Arc::new(schemas));
-        for (key, comparison) in keys {
-            collector.add(key, *comparison, None);
-        }
-
-        let origins = [100, 200].map(|second| Origin::snapshot(at(second), at(second + 5)));
-        match judge(&collector.finish(), origins, facts) {
-            Outcome::Confirmed => "confirmed",
-            Outcome::Differs(_) => "differs",
-            Outcome::NotCompared(_) => "not compared",
-        }
-    }
 
     #[test]
     fn the_first_audit_goes_back_eight_days_and_later_ones_skip_no_snapshot() {
@@ -421,42 +347,5 @@ mod tests {
         assert_eq!(next(0, 29), Some(day(20)));
         assert_eq!(next(0, 9), Some(day(10)));
         assert_eq!(next(5, 35), Some(day(10)));
-    }
-
-    #[test]
-    fn missing_rows_are_no_difference_only_if_the_schema_shows_that_their_table_was_dropped() {
-        let rows = |table| vec![(row(table), OnlyInArchive); 2_000];
-        assert_eq!(outcome(changed_schemas(), &rows(8), None), "confirmed");
-        assert_eq!(outcome(changed_schemas(), &rows(7), None), "differs");
-        assert_eq!(outcome(Schemas::default(), &rows(8), None), "differs");
-
-        for key in [(row(8), OnlyInArchive), (entry(7, 2), OnlyInCluster)] {
-            let unknown = Schemas {
-                before: Schema::Unknown,
-                current: Schema::Unknown,
-            };
-            assert_eq!(outcome(unknown, &[key], Some(150)), "not compared");
-        }
-    }
-
-    #[test]
-    fn an_ingest_explains_only_a_new_index_and_only_between_the_snapshots() {
-        let [new, old, lost] = [entry(7, 2), entry(7, 1), row(7)].map(|key| (key, OnlyInCluster));
-        let cases = [
-            (vec![new.clone()], Some(150), "confirmed"),
-            (vec![new.clone()], Some(202), "confirmed"),
-            (vec![new.clone()], Some(50), "not compared"),
-            (vec![new.clone()], Some(250), "not compared"),
-            (vec![new.clone()], None, "not compared"),
-            (vec![old.clone(), new.clone()], Some(150), "differs"),
-            (vec![new, lost.clone()], Some(150), "differs"),
-            (vec![old], Some(50), "differs"),
-            // Another tool may have ingested it.
-            (vec![lost], Some(150), "not compared"),
-        ];
-        for (keys, ingest, expected) in cases {
-            let judged = outcome(changed_schemas(), &keys, ingest);
-            assert_eq!(judged, expected, "{keys:?}, {ingest:?}");
-        }
     }
 }

@@ -6,8 +6,6 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use pitr_archive::inventory::Inventory;
 use pitr_archive::inventory::checkpoint::lost_end;
-use pitr_archive::inventory::gaps::last_dependent_commit;
-use pitr_archive::open::meta_paths;
 use pitr_archive::snapshots::Snapshot;
 use pitr_archive::verify::{VerifyOptions, VerifyReport, verify_objects};
 use pitr_archive::{Archive, ArchiveError, Damage, Env};
@@ -17,17 +15,19 @@ use pitr_catalog::repair::{close_filled_gaps, repair};
 use pitr_catalog::states::store::{self, INDEX_DIR};
 use pitr_catalog::states::unindexed::Unindexed;
 use pitr_catalog::states::{Index, STATES_DIR, folder_of, losses, record_updates};
+use pitr_catalog::unreadable::ReadProbe;
 use pitr_catalog::{Timeline, base, snapshot_folders};
 use pitr_failure::{Advice, Code, Failure, NextCommand, advice};
 use pitr_format::Ts;
-use pitr_format::catalog::{CATALOG_DIR, DamagedObject, MAX_DAMAGED_OBJECTS};
+use pitr_format::catalog::CATALOG_DIR;
 use pitr_format::cipher::DataKey;
-use pitr_format::object_name::{BACKUP_META, CHECKPOINT_DIR, MetaName, START_PROBE};
+use pitr_format::object_name::{BACKUP_META, CHECKPOINT_DIR, START_PROBE};
 use pitr_notation::time;
 use pitr_reader::latest;
-use pitr_recovery_window::assessment::{self, Assessment, Content};
+use pitr_recovery_window::assessment::{self, Assessment};
 use pitr_storage::SharedStorage;
 
+use super::read_back::check_flushes;
 use super::snapshots::{SnapshotCheck, SnapshotReader};
 
 /// What a check is reading.
@@ -135,6 +135,7 @@ pub async fn check_with_key(
     temp_dir: &Path,
     progress: impl Fn(Stage) + Sync,
 ) -> Result<DataCheck, Failure> {
+    let storage: SharedStorage = ReadProbe::new(storage, &env);
     let watch = Watch::begin(&storage).await?;
     let mut checked = DataCheck {
         storage: storage.uri(),
@@ -161,6 +162,18 @@ pub async fn check_with_key(
     };
     let of_log = |done, total| progress(Stage::Log(done, total));
     checked.found = verify_objects(&archive, &VerifyOptions::default(), &of_log).await?;
+    // The proof below reads their copies, so it would not see a damaged note or a broken seal.
+    let unlike_index = std::mem::take(&mut checked.found.unlike_index);
+    for damage in check_flushes(&archive, unlike_index).await? {
+        if checked
+            .found
+            .problems
+            .iter()
+            .all(|it| it.object != damage.object)
+        {
+            checked.found.problems.push(damage);
+        }
+    }
     let is_empty = checked.found.metas == 0 && checked.found.is_sound();
     if is_empty && archive.info.backup_meta.is_none() && base::list(&storage).await?.is_empty() {
         return Err(
@@ -182,30 +195,7 @@ pub async fn check_with_key(
     };
 
     let log_until = timeline.info().log_max;
-    let mut metas = Vec::new();
-    if !checked.found.is_sound() {
-        metas.extend(
-            meta_paths(&storage)
-                .await?
-                .iter()
-                .filter_map(|path| MetaName::parse(path).ok()),
-        );
-    }
-    let of_log = checked
-        .found
-        .problems
-        .iter()
-        .enumerate()
-        .map(|(number, damage)| DamagedObject {
-            object: damage.object.clone(),
-            what: damage.what.clone(),
-            log_until: (number < MAX_DAMAGED_OBJECTS)
-                .then(|| last_dependent_commit(&damage.object, &metas))
-                .flatten()
-                .or(log_until)
-                .unwrap_or_default(),
-        })
-        .collect();
+    let of_log = checked.found.problems.clone();
     let is_log_sound = checked.found.is_sound();
     let index = Box::pin(check_index(timeline.archive(), &mut checked)).await?;
     let (archive, listed) = (
@@ -215,7 +205,7 @@ pub async fn check_with_key(
     let bytes: u64 = listed.iter().map(|listed| listed.object.size).sum();
     total.store(bytes + index.stored_bytes(), Relaxed);
     let query = timeline.query(timeline.ranges(), None);
-    let inventory = Inventory::load_with(archive, &query, None, &listed).await?;
+    let inventory = Inventory::load_with(archive, &query, &listed).await?;
     for (at, folder) in base::expected(archive, &listed) {
         let recorded = Snapshot::of_catalog(archive, at, &folder);
         let examined = inventory.snapshots.iter().find(|it| it.folder == folder);
@@ -240,7 +230,7 @@ pub async fn check_with_key(
         .warnings
         .extend(repair(timeline.archive()).await?);
     let is_cleared = |path: &str| reader.damage.iter().all(|it| it.object != path);
-    timeline.record_damage(is_cleared, of_log).await;
+    Box::pin(timeline.report_reads(is_cleared, &[], &of_log, timeline.now())).await?;
     // Verifying needs no write access.
     match Box::pin(reader.record(&timeline, time::local_now())).await {
         Ok(_) if index.states.is_empty() => {}
@@ -248,12 +238,11 @@ pub async fn check_with_key(
         Err(failure) => tracing::info!(reason = failure.one_line(), "the result is not recorded"),
     }
     if let Some(until) = log_until {
-        let damaged = checked
-            .snapshots
-            .iter()
-            .filter(|snapshot| !snapshot.is_whole);
-        let damaged_snapshots = damaged.map(|snapshot| snapshot.at.ts()).collect();
-        checked.assessment = Some(assess(&timeline, until, is_log_sound, damaged_snapshots).await?);
+        let assessed = assessment::assess(&timeline, until).await?;
+        assessed
+            .record(&timeline, "verify data", !is_log_sound)
+            .await?;
+        checked.assessment = Some(assessed);
     }
     if lost_end(timeline.archive()).await?.is_some() {
         checked.lost_checkpoint = latest(
@@ -292,19 +281,4 @@ async fn check_index(archive: &Archive, checked: &mut DataCheck) -> Result<Index
         ));
     }
     Ok(index)
-}
-
-/// Proves a log whose objects have all just been read, and leaves the result for `status`.
-pub async fn assess(
-    timeline: &Timeline,
-    until: Ts,
-    is_log_sound: bool,
-    damaged_snapshots: Vec<Ts>,
-) -> Result<Assessment, Failure> {
-    let assessed =
-        assessment::assess(timeline, until, Content::JustRead { damaged_snapshots }).await?;
-    assessed
-        .record(timeline, "verify data", !is_log_sound)
-        .await;
-    Ok(assessed)
 }

@@ -4,10 +4,12 @@ use pitr_archive::verdict::{Cause, Facts, Gap, Origin};
 use pitr_catalog::{Timeline, findings, lineage};
 use pitr_failure::Failure;
 use pitr_format::Ts;
+use pitr_format::catalog::{Catalog, UnloggedKind};
 use pitr_format::finding::{Finding, FindingKind};
+use pitr_notation::ranges::RawRange;
 use pitr_reader::tidb::index_builds;
 use pitr_reader::{CheckedState, Purpose};
-use pitr_recovery_window::last_runs::{self, Kind, Outcome};
+use pitr_recovery_window::last_runs;
 use pitr_snapshots::request::require_snapshot;
 
 use super::Live;
@@ -51,16 +53,17 @@ pub async fn record(
     let timeline = Timeline::open(state.storage.clone(), state.env.clone()).await?;
     let facts = timeline.inventory(Some(compared)).await?.facts;
 
-    let runs = last_runs::read(&state.storage).await?;
-    let equal_at = runs
-        .iter()
-        .filter(|run| run.kind == Kind::Live && run.outcome == Outcome::Passed)
-        .map(|run| run.moment.ts())
+    let catalog = timeline.archive().catalog();
+    let mut found = Vec::new();
+    for range in differing {
+        let equal_at = [
+            last_compared(catalog, &range.bounds()),
+            last_runs::last_confirmed(catalog),
+        ]
+        .into_iter()
         .filter(|at| *at <= compared)
         .fold(origin.based_on, Ts::max);
 
-    let mut found = Vec::new();
-    for range in differing {
         // A range delete also removes the keys from earlier times, so the archive may be right until the comparison. The second
         // interval does the same for an ingest, so that no snapshot from before it ends the difference.
         let intervals = if range.is_only_in_archive {
@@ -69,15 +72,19 @@ pub async fn record(
             vec![(equal_at, compared), (compared, now)]
         };
         for times in intervals.into_iter().filter(|(from, to)| from < to) {
-            found
-                .push(Finding::new(FindingKind::Difference, times, DETAIL).of_keys(range.bounds()));
+            let finding =
+                Finding::new(FindingKind::Difference, times, DETAIL).of_keys(range.bounds());
+            let known = explanations(
+                &facts,
+                origin,
+                (&finding, range.is_only_in_archive),
+                (compared, now),
+            );
+            if !known.iter().any(&may_explain) {
+                found.push(finding);
+            }
         }
     }
-    found.retain(|finding| {
-        !explanations(&facts, origin, finding, (compared, now))
-            .iter()
-            .any(&may_explain)
-    });
     if found.is_empty() {
         return Ok(false);
     }
@@ -86,16 +93,24 @@ pub async fn record(
     Ok(true)
 }
 
+/// Returns the time up to which the cluster has confirmed the log of a range.
+pub(super) fn last_compared(catalog: &Catalog, (start, end): &RawRange) -> Ts {
+    let keys = &catalog.evidence.keys;
+    keys.oldest(&hex::encode(start), &hex::encode(end)).compared
+}
+
 /// Returns the recorded changes that can account for a difference at the time `compared`, in data that was read until `read_until`.
+/// `is_deletion`: the cluster has none of the keys of the finding.
 pub(super) fn explanations(
     facts: &Facts,
     origin: Origin,
-    finding: &Finding,
+    (finding, is_deletion): (&Finding, bool),
     (compared, read_until): (Ts, Ts),
 ) -> Vec<Gap> {
     let keys = finding.keys();
     let is_explanation = |gap: &&Gap| match gap.cause {
         // Range deletes and ingests also change what the cluster shows of earlier times.
+        Cause::Unlogged(change) if change.kind == UnloggedKind::RangeDelete => is_deletion,
         Cause::Unlogged(_) | Cause::Imported => true,
         Cause::Diverged(_) => {
             gap.up_to <= compared && gap.keys.intersect(&keys).as_ref() == Some(&keys)

@@ -94,7 +94,7 @@ impl DifferingRange {
 
 /// At most [`MAX_RANGES`] ranges, in ascending order.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(super) struct DifferingKeys(Vec<DifferingRange>);
+pub(crate) struct DifferingKeys(Vec<DifferingRange>);
 
 impl DifferingKeys {
     pub fn ranges(&self) -> &[DifferingRange] {
@@ -135,34 +135,75 @@ impl DifferingKeys {
 
 /// The schemas of TiDB at both ends of the compared log.
 #[derive(Default)]
-pub(super) struct Schemas {
+pub(crate) struct Schemas {
     pub before: Schema,
     pub current: Schema,
 }
 
 /// The keys that differ, apart from those of dropped tables and indexes, which TiDB's GC destroys.
 #[derive(Default, Serialize, Deserialize)]
-pub(super) struct Differences {
-    /// Nothing in the schema accounts for these.
-    pub unexplained: DifferingKeys,
+pub(crate) struct Differences {
+    /// The cluster has these keys, and nothing in the schema accounts for them.
+    pub changed: DifferingKeys,
+    /// The same for keys that only the archive has. They are kept apart, because a range delete explains no other key.
+    pub deleted: DifferingKeys,
+    /// How the deleted keys lie between those that a range delete would have removed too.
+    pub runs: Runs,
     /// Only the cluster has these entries, of indexes that were not yet built where the log begins.
     pub new_index_entries: DifferingKeys,
-    /// The number of keys that cannot be judged without the schema.
-    pub undecided: u64,
+    /// These cannot be judged without the schema.
+    pub undecided: DifferingKeys,
 }
 
 impl Differences {
-    /// Adds those of other keys.
-    pub fn extend(&mut self, other: Differences) {
-        self.unexplained.extend(other.unexplained);
-        self.new_index_entries.extend(other.new_index_entries);
-        self.undecided += other.undecided;
+    fn add_deleted(&mut self, range: DifferingRange) {
+        self.deleted.add(range);
+        self.runs.extend(Runs::of_key(true));
+    }
+
+    /// Adds those of the keys that follow.
+    pub fn extend(&mut self, later: Differences) {
+        self.changed.extend(later.changed);
+        self.deleted.extend(later.deleted);
+        self.runs.extend(later.runs);
+        self.new_index_entries.extend(later.new_index_entries);
+        self.undecided.extend(later.undecided);
+    }
+}
+
+/// Counts the runs of consecutive deleted keys. One range delete leaves at most one.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Runs {
+    pub count: u64,
+    /// Whether the first key and the last key are deleted; `None` without a key.
+    ends: Option<(bool, bool)>,
+}
+
+impl Runs {
+    pub fn of_key(is_deleted: bool) -> Self {
+        Runs {
+            count: u64::from(is_deleted),
+            ends: Some((is_deleted, is_deleted)),
+        }
+    }
+
+    pub fn extend(&mut self, later: Runs) {
+        self.count += later.count;
+        self.ends = match (self.ends, later.ends) {
+            (Some((first, last)), Some((next, end))) => {
+                self.count -= u64::from(last && next);
+                Some((first, end))
+            }
+            (earlier, later) => earlier.or(later),
+        };
     }
 }
 
 /// Takes the comparisons of all keys in ascending order.
-pub(super) struct Collector {
+pub(crate) struct Collector {
     schemas: Arc<Schemas>,
+    /// A key that was committed later may lie in a deleted range.
+    pub range_deletes_after: Ts,
     found: Differences,
 }
 
@@ -180,6 +221,9 @@ impl Collector {
                 continue;
             };
             let committed = (!real.committed.is_zero()).then_some(real.committed);
+            if real.committed <= self.range_deletes_after {
+                self.found.runs.extend(Runs::of_key(false));
+            }
             match left {
                 None => self.add(&key, Comparison::OnlyInCluster, committed),
                 Some(logged) if logged.value == real.value => {
@@ -197,6 +241,7 @@ impl Collector {
     pub fn new(schemas: Arc<Schemas>) -> Self {
         Collector {
             schemas,
+            range_deletes_after: Ts::MAX,
             found: Differences::default(),
         }
     }
@@ -213,17 +258,18 @@ impl Collector {
         match (owner, comparison) {
             (Some(owner), Comparison::OnlyInArchive) => match current.is_dropped(owner) {
                 Some(true) => {}
-                Some(false) => found.unexplained.add(range),
-                None => found.undecided += 1,
+                Some(false) => found.add_deleted(range),
+                None => found.undecided.add(range),
             },
             (Some(owner), Comparison::OnlyInCluster) if owner.is_index() => {
                 match before.is_built(owner) {
-                    Some(true) => found.unexplained.add(range),
+                    Some(true) => found.changed.add(range),
                     Some(false) => found.new_index_entries.add(range),
-                    None => found.undecided += 1,
+                    None => found.undecided.add(range),
                 }
             }
-            _ => found.unexplained.add(range),
+            (_, Comparison::OnlyInArchive) => found.add_deleted(range),
+            _ => found.changed.add(range),
         }
     }
 
@@ -246,7 +292,7 @@ mod tests {
             collector.add(key.as_bytes(), OtherValue, None);
         }
 
-        let found = collector.finish().unexplained;
+        let found = collector.finish().changed;
         let bounds: Vec<_> = found.ranges().iter().map(DifferingRange::bounds).collect();
         let contains = |key: &str| ranges::overlap(&bounds, &ranges::of_key(key.as_bytes()));
         assert_eq!((bounds.len(), found.count()), (MAX_RANGES, 200));

@@ -11,7 +11,7 @@ use pitr_catalog::{Timeline, When};
 use pitr_env::time_at_rate;
 use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
-use pitr_format::catalog::upkeep::KeyCheck;
+use pitr_format::catalog::evidence::KeyCheck;
 use pitr_format::digest::QuickDigest;
 use pitr_notation::ranges::RawRange;
 use pitr_reader::tidb::index_builds;

@@ -6,7 +6,7 @@
 //! ├─ LogSource::open               what a restore to that moment would read
 //! ├─ ScratchRestore             writes a partition into a scratch RocksDB, which ingests summarized files unchanged
 //! │  └─ PartitionChecks         what a reader sees there is what the records say, and what the cluster shows; then it is removed
-//! └─ last_runs::keep            leaves the result in the archive, for `status`, the metrics and the admin page
+//! └─ last_runs::record          leaves the result in the archive, for `status`, the metrics and the admin page
 //! ```
 
 pub mod audit;
@@ -35,6 +35,7 @@ use pitr_archive::coverage::Completeness;
 use pitr_archive::inventory::tail;
 use pitr_catalog::{Timeline, lineage};
 use pitr_format::Ts;
+use pitr_format::catalog::evidence::Evidence;
 use pitr_reader::{Begin, CheckedState, KeySelection, LogSource, Purpose, Trust};
 use pitr_recovery_window::last_runs;
 use pitr_restore_worker::Progress;
@@ -122,7 +123,10 @@ pub async fn run(
             Ok(verified) => break Ok(verified),
             Err(failure) if failure.code == Code::ClusterDiffers => {
                 // An external snapshot, or the log alone, may differ although the archive is right.
-                if let (Some(live), Begin::Newest) = (live, &source.policy.begin) {
+                // A long-term state says nothing about the log, and its own was deleted with the record of what bypassed it.
+                if let (Some(live), Begin::Newest, None) =
+                    (live, &source.policy.begin, plan.long_term())
+                {
                     let differing = differing.lock().clone();
                     match difference::report(live, &plan, differing.ranges()).await {
                         // A recorded change is followed by a snapshot, which the audit then uses.
@@ -134,6 +138,8 @@ pub async fn run(
                                 .effect(format!("nothing was recorded in the archive, because {}", error.what))
                                 .action(advice!["if this cluster is a clone or was rolled back, test the archive with ", command!["verify restore", Archive]]));
                         }
+                        // Another process of the job may be able to record it.
+                        Err(error) if live.is_audit() => return Err(error),
                         Err(error) => tracing::warn!(
                             reason = error.one_line(),
                             "the difference is not recorded in the archive, so restores will not report it"
@@ -157,15 +163,12 @@ pub async fn run(
     let keys = checked.as_ref().map(|verified| verified.keys);
     let run = LastRun::of(kind, restored, read, took, keys);
     if let Some(run) = run.filter(|_| is_of_log) {
-        if live.is_some() && checked.is_ok() {
-            Box::pin(audit::confirm_live(
-                source.timeline.archive(),
-                restored,
-                based_on,
-            ))
-            .await;
-        }
-        last_runs::keep(source.timeline.storage(), &run).await;
+        let confirm = |evidence: &mut Evidence| {
+            if let (Some(based_on), Some(_), Ok(_)) = (based_on, live, &checked) {
+                evidence.put_comparison("", "", based_on, restored);
+            }
+        };
+        Box::pin(last_runs::record(&source.timeline, &run, confirm)).await?;
     }
     Ok(Verified {
         seconds: took.as_secs_f64(),

@@ -123,13 +123,14 @@ impl LiveCluster {
         let archive = engine_pages(engine, env, range.clone(), self.at);
         let collector = Collector::new(schemas.clone());
         let found = collector.compare(archive, cluster.boxed()).await?;
-        if found.undecided > 0 {
+        if found.undecided.count() > 0 {
             let what = "the schema of TiDB has an unknown format, so dropped tables cannot be told from lost deletions";
             return Err(Failure::new(Code::Internal, what).effect("the log was not compared"));
         }
 
         // The archive lacks an ingested index until the next snapshot, so it is a difference unless the ingest is recorded.
-        let mut differing = found.unexplained;
+        let mut differing = found.changed;
+        differing.extend(found.deleted);
         if !self.ignores_new_indexes {
             differing.extend(found.new_index_entries);
         }

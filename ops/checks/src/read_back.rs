@@ -3,9 +3,10 @@
 use std::collections::HashMap;
 use std::path::Path;
 
+use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
-use pitr_archive::fetch::FetchError;
-use pitr_archive::open::{MetaNames, MetaObject};
+use pitr_archive::fetch::{ATTEMPTS, FetchError, get};
+use pitr_archive::open::{MetaNames, MetaObject, read_note};
 use pitr_archive::snapshots::Snapshot;
 use pitr_archive::stored::{Discard, StoredObject};
 use pitr_archive::{Archive, Damage};
@@ -14,9 +15,8 @@ use pitr_catalog::{Timeline, base};
 use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
 use pitr_format::catalog::Catalog;
-use pitr_format::object_name::{META_DIR, MetaName};
+use pitr_format::object_name::{META_DIR, MetaName, oldest_record};
 use pitr_format::seal::{self, SealedMeta};
-use pitr_notation::time;
 use pitr_recovery_window::check_ages;
 use pitr_snapshots::key_parts::{self, KeyPart};
 use serde::{Deserialize, Serialize};
@@ -83,7 +83,7 @@ impl SnapshotPart {
         {
             return Err(gone);
         }
-        let damage = reader.record(timeline, time::local_now()).await?.pop();
+        let damage = reader.record(timeline, timeline.now()).await?.pop();
         Ok(damage.map(|damage| (damage.object, damage.what)))
     }
 }
@@ -147,22 +147,24 @@ impl LogPart {
             .collect();
         paths.retain(|path| is_within(path, self.times));
 
-        let checks = futures::stream::iter(paths).map(|path| check_flush(archive, path));
-        let flushes: Vec<_> = checks.buffered(FLUSHES_AT_ONCE).try_collect().await?;
-        let mut damage = changed_since_sealed(archive, &flushes).await?;
-        damage.extend(flushes.into_iter().flat_map(|flush| flush.damage));
-        for found in damage
-            .iter()
-            .filter(|found| !archive.catalog().is_damaged(&found.object))
-        {
-            let failure = Failure::new(Code::ArchiveDamaged, &found.what)
-                .at(format!("{} in {}", found.object, archive.info.uri));
-            if !timeline.record_log_damage(found, &failure).await {
-                return Err(failure);
-            }
-        }
+        let mut damage = check_flushes(archive, paths).await?;
+        let mut unknown = damage.clone();
+        unknown.retain(|found| !archive.catalog().is_damaged(&found.object));
+        timeline.report_damage(&unknown).await?;
         Ok(damage.pop().map(|damage| (damage.object, damage.what)))
     }
+}
+
+/// Reads the metas at these paths and their log files. Returns the objects that are damaged or unreadable.
+pub(super) async fn check_flushes(
+    archive: &Archive,
+    paths: Vec<String>,
+) -> Result<Vec<Damage>, Failure> {
+    let checks = futures::stream::iter(paths).map(|path| check_flush(archive, path));
+    let flushes: Vec<_> = checks.buffered(FLUSHES_AT_ONCE).try_collect().await?;
+    let mut damage = changed_metas(archive, &flushes).await?;
+    damage.extend(flushes.into_iter().flat_map(|flush| flush.damage));
+    Ok(damage)
 }
 
 /// A meta without a date is in every interval.
@@ -177,24 +179,39 @@ fn is_within(path: &str, (after, until): (u64, u64)) -> bool {
 struct CheckedFlush {
     /// The path, the checksum and the newest record of its meta, if that can be decoded.
     meta: Option<(String, u64, Ts)>,
+    /// Set if the meta lacks its note, which is no damage if BR has rewritten it.
+    without_note: Option<Damage>,
     damage: Vec<Damage>,
 }
 
 async fn check_flush(archive: &Archive, path: String) -> Result<CheckedFlush, Failure> {
     let (storage, mut checked) = (archive.storage(), CheckedFlush::default());
-    let Some(bytes) = read_optional(storage, &path).await? else {
-        return Ok(checked);
+    let bytes = match get(
+        storage.as_ref(),
+        archive.env().clock.as_ref(),
+        &path,
+        ATTEMPTS,
+    )
+    .await
+    {
+        Ok(bytes) => Ok(bytes),
+        Err(error) if error.is_not_found() => return Ok(checked),
+        Err(error) => Err(Damage::from_read(&path, error)?),
     };
-    let checksum = seal::checksum(&bytes);
-    let content = match MetaObject::of(path.clone(), Ok(bytes)).content {
-        Ok(content) => content,
+    let decode = |bytes: Bytes| {
+        let content = MetaObject::of(path.clone(), Ok(bytes.clone())).content?;
+        read_note(&path, &bytes, true)?;
+        Ok((content, bytes))
+    };
+    let (content, bytes) = match bytes.and_then(decode) {
+        Ok(decoded) => decoded,
         Err(damage) => {
-            return Ok(CheckedFlush {
-                meta: None,
-                damage: vec![damage],
-            });
+            checked.damage.push(damage);
+            return Ok(checked);
         }
     };
+    let checksum = seal::checksum(&bytes);
+    checked.without_note = read_note(&path, &bytes, false).err();
     checked.meta = Some((path, checksum, content.max_ts));
     for object in StoredObject::of_slices(&content.slices) {
         match object
@@ -210,19 +227,19 @@ async fn check_flush(archive: &Archive, path: String) -> Result<CheckedFlush, Fa
     Ok(checked)
 }
 
-/// The metas of TiKV have no checksum of their own, and other readers take their copies from the index.
-async fn changed_since_sealed(
+/// The metas of TiKV have no checksum but their seal, and other readers take their copies from the index.
+async fn changed_metas(
     archive: &Archive,
     flushes: &[CheckedFlush],
 ) -> Result<Vec<Damage>, Failure> {
-    if archive.catalog().seals.is_empty() {
+    let without_note = flushes.iter().flat_map(|flush| &flush.without_note);
+    if archive.catalog().seals.is_empty() && without_note.clone().next().is_none() {
         return Ok(Vec::new());
     }
     // BR rewrites metas when it truncates or compacts the log, which it may have done meanwhile.
     let archive = Archive::open(archive.storage().clone(), archive.env().clone()).await?;
-    let may_be_rewritten = |sealed: &SealedMeta| {
-        !archive.info.migrations.is_empty()
-            || sealed.min_ts.prev() < archive.info.truncate_safepoint
+    let may_be_rewritten = |min_ts: Ts| {
+        !archive.info.migrations.is_empty() || min_ts.prev() < archive.info.truncate_safepoint
     };
     let metas = flushes.iter().flat_map(|flush| &flush.meta);
     let checksums: HashMap<_, _> = metas
@@ -231,12 +248,14 @@ async fn changed_since_sealed(
         .collect();
     let compare = |sealed: &SealedMeta| {
         let path = format!("{META_DIR}{}", sealed.name);
-        (*checksums.get(&path)? != sealed.checksum && !may_be_rewritten(sealed))
+        (*checksums.get(&path)? != sealed.checksum && !may_be_rewritten(sealed.min_ts))
             .then(|| Damage::new(path, "it has changed since it was sealed"))
     };
 
     let seals = &archive.catalog().seals;
     let mut changed: Vec<_> = seals.recent.iter().filter_map(compare).collect();
+    let truncated = without_note.filter(|damage| !may_be_rewritten(oldest_record(&damage.object)));
+    changed.extend(truncated.cloned());
     for part in &seals.parts {
         if metas
             .clone()

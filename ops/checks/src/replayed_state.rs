@@ -24,7 +24,7 @@ use super::differing_keys::{Collector, Differences, Schemas};
 use super::snapshots::{compare_sha256, lengthened};
 use super::tidb_schema::Schema;
 
-fn source(timeline: Timeline, origin: Origin, at: Ts) -> LogSource {
+fn source(timeline: Timeline, origin: Origin, at: Ts, accept_gaps: bool) -> LogSource {
     let begin = if origin.is_snapshot {
         Begin::Preferred(origin.at)
     } else {
@@ -33,6 +33,8 @@ fn source(timeline: Timeline, origin: Origin, at: Ts) -> LogSource {
     let policy = Policy {
         begin,
         accept_destroyed: true,
+        // The keys that a gap does not explain still show what the log before it lacks.
+        accept_gaps,
         ..Policy::default()
     };
     LogSource {
@@ -69,6 +71,10 @@ pub struct AuditPart {
     pub(super) previous: Option<u64>,
     pub(super) snapshot: u64,
     pub(super) keys: KeyPart,
+    /// No recorded range delete is earlier than this.
+    pub(super) range_deletes_after: u64,
+    /// Whether the log between the two is known to have a gap.
+    pub(super) has_gap: bool,
 }
 
 /// The result of an [`AuditPart`].
@@ -95,7 +101,7 @@ impl AuditPart {
         let open = async |origin| {
             let source = LogSource {
                 keys: KeySelection::Ranges(keys.clone()),
-                ..source(timeline.clone(), origin, snapshot.at)
+                ..source(timeline.clone(), origin, snapshot.at, self.has_gap)
             };
             let state = source.open_by_keys().await?;
             require_origin(&state, origin).map(|()| state)
@@ -119,19 +125,44 @@ impl AuditPart {
         let mut differences = None;
         if !is_equal {
             differences = Some(
-                Box::pin(compare_keys(
-                    timeline,
-                    [previous, snapshot],
-                    &keys,
-                    temp_dir,
-                ))
-                .await?,
+                Box::pin(self.compare_keys(timeline, [previous, snapshot], &keys, temp_dir))
+                    .await?,
             );
         }
         Ok(AuditedPart {
             folder,
             differences,
         })
+    }
+
+    /// Finds the keys in which `previous` plus the log differs from `snapshot`.
+    async fn compare_keys(
+        &self,
+        timeline: &Timeline,
+        [previous, snapshot]: [Origin; 2],
+        compared: &[RawRange],
+        temp_dir: &Path,
+    ) -> Result<Differences, Failure> {
+        let at = snapshot.at;
+        let keys = timeline.ranges();
+        let cluster = open_state(timeline, snapshot, at, self.has_gap, temp_dir).await?;
+        let current = read_schema(&cluster, keys).await?;
+        let before = match current {
+            Schema::Known(_) if previous.is_snapshot => {
+                let data =
+                    open_state(timeline, previous, previous.at, self.has_gap, temp_dir).await?;
+                read_schema(&data, keys).await?
+            }
+            Schema::Unknown => Schema::Unknown,
+            _ => Schema::Absent,
+        };
+
+        let archive = open_state(timeline, previous, at, self.has_gap, temp_dir).await?;
+        let mut collector = Collector::new(Arc::new(Schemas { before, current }));
+        collector.range_deletes_after = Ts::new(self.range_deletes_after);
+        collector
+            .compare(archive.pages(compared), cluster.pages(compared))
+            .await
     }
 }
 
@@ -155,41 +186,12 @@ async fn replay(
             let failure = state
                 .explain(restore_failure(&damage.clone().into(), false, 0))
                 .await;
-            if failure.code == Code::ArchiveDamaged {
-                timeline.record_snapshot_damage(&damage).await;
-            }
+            timeline.report_failure(&damage, &failure).await;
             return Err(failure);
         }
     }
     sum.merge(&digest(&state, temp_dir).await?);
     Ok(sum.quick())
-}
-
-/// Finds the keys in which `previous` plus the log differs from `snapshot`.
-async fn compare_keys(
-    timeline: &Timeline,
-    [previous, snapshot]: [Origin; 2],
-    compared: &[RawRange],
-    temp_dir: &Path,
-) -> Result<Differences, Failure> {
-    let at = snapshot.at;
-    let keys = timeline.ranges();
-    let cluster = open_state(timeline, snapshot, at, temp_dir).await?;
-    let current = read_schema(&cluster, keys).await?;
-    let before = match current {
-        Schema::Known(_) if previous.is_snapshot => {
-            let data = open_state(timeline, previous, previous.at, temp_dir).await?;
-            read_schema(&data, keys).await?
-        }
-        Schema::Unknown => Schema::Unknown,
-        _ => Schema::Absent,
-    };
-
-    let archive = open_state(timeline, previous, at, temp_dir).await?;
-    let collector = Collector::new(Arc::new(Schemas { before, current }));
-    collector
-        .compare(archive.pages(compared), cluster.pages(compared))
-        .await
 }
 
 /// `logged`: the keys that `data` has. A log of single tables lacks the schema, and cannot show whether the cluster has one.
@@ -219,6 +221,7 @@ async fn open_state(
     timeline: &Timeline,
     origin: Origin,
     at: Ts,
+    accept_gaps: bool,
     temp_dir: &Path,
 ) -> Result<KeyReader, Failure> {
     let mut env = timeline.archive().env().clone();
@@ -226,6 +229,7 @@ async fn open_state(
     let mut own = Timeline::open(timeline.storage().clone(), env).await?;
     own.temp_dir = Some(temp_dir.to_owned());
     own.tables = timeline.tables.clone();
+    own.job_time = timeline.job_time;
 
     let options = Options {
         temp_dir: temp_dir.to_owned(),
@@ -233,7 +237,7 @@ async fn open_state(
         index_dir: None,
         access: Access::Scan,
     };
-    let data = KeyReader::open(source(own, origin, at), options).await?;
+    let data = KeyReader::open(source(own, origin, at, accept_gaps), options).await?;
     require_origin(data.plan(), origin)?;
     Ok(data)
 }

@@ -178,7 +178,7 @@ impl SnapshotReader<'_> {
         let paths: HashSet<_> = self.results.keys().map(|(path, _)| path.as_str()).collect();
         let found: Vec<_> = self.damage.iter().cloned().collect();
         timeline
-            .record_check(|path| paths.contains(path), &self.states, &found, now)
+            .report_reads(|path| paths.contains(path), &self.states, &found, now)
             .await?;
         Ok(found)
     }

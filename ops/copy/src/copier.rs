@@ -8,15 +8,19 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use pitr_archive::Damage;
+use pitr_archive::layout::{self, Handling};
 use pitr_archive::lineage::evidence::Depth;
+use pitr_archive::states::STATES_DIR;
+use pitr_archive::{Archive, Damage};
 use pitr_catalog::Timeline;
 use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
+use pitr_format::catalog::Catalog;
 use pitr_format::seal::{SEALS_DIR, SealPart};
 use pitr_notation::time;
 use pitr_recovery_window::{ArchiveFacts, Stretch};
 use pitr_retention::period::Expiry;
+use pitr_retention::stored_period;
 use pitr_storage::SharedStorage;
 use tokio::time::{Instant, sleep};
 
@@ -42,6 +46,8 @@ pub struct Schedule {
     pub interval: Duration,
     /// How far back the copy stays restorable; nothing is deleted if `None`.
     pub retention: Option<Duration>,
+    /// Whether `serve` runs it, so that `status` reports if none does any more.
+    pub by_serve: bool,
 }
 
 /// Copies one archive. All its state is in the copy, so any process can continue the work, and two at a time do no harm.
@@ -57,6 +63,29 @@ pub struct Copier {
     completeness_cache: Option<PathBuf>,
     /// The snapshot before which retention has left nothing.
     deleted_before: Mutex<Option<Ts>>,
+}
+
+/// Lets `status` and the jobs of the source know its damaged objects, if this process may write there. A missing one is left to its
+/// check for gaps, which can tell a loss from a truncation.
+async fn report_to_source(source: &Archive, damage: &[Damage]) -> Result<(), Failure> {
+    let mut found = Vec::new();
+    for damage in damage {
+        let object = &damage.object;
+        if !source.catalog().is_damaged(object)
+            && !object.starts_with(STATES_DIR)
+            && layout::find(object).is_some_and(|it| it.repaired == Handling::Yes)
+            && source.storage().head(object).await?.is_some()
+        {
+            found.push(damage.clone());
+        }
+    }
+    if found.is_empty() {
+        return Ok(());
+    }
+    Timeline::of(source.clone())
+        .await?
+        .report_damage(&found)
+        .await
 }
 
 /// What a pass has seen of the copy. If the next one sees less, a full pass follows.
@@ -158,12 +187,15 @@ impl Copier {
                 }
             }
             let copied = Box::pin(self.copy_log(start, damage.clone())).await;
-            if let Some(period) = schedule
-                .retention
-                .filter(|_| copied.is_ok() && retention_at <= Instant::now())
-            {
+            if copied.is_ok() && retention_at <= Instant::now() {
                 retention_at = Instant::now() + RETRY_INTERVAL;
-                retention_failure = Box::pin(self.apply_retention(period)).await.err();
+                retention_failure = Box::pin(self.register(schedule.by_serve)).await.err();
+                if let Some(period) = schedule.retention {
+                    retention_failure = Box::pin(self.apply_retention(period))
+                        .await
+                        .err()
+                        .or(retention_failure);
+                }
             }
             let is_reported = copied.is_err();
             report(copied).await;
@@ -197,6 +229,31 @@ impl Copier {
         }
     }
 
+    /// Records the copy in the catalog of its source, if this process may write there. A standby may follow it, and needs snapshots
+    /// that the source would otherwise omit.
+    async fn register(&self, by_serve: bool) -> Result<(), Failure> {
+        let source = Timeline::open(
+            self.transfer.from.clone(),
+            self.transfer.options.env.clone(),
+        )
+        .await?;
+        let catalog = source.archive().catalog();
+        let uri = self.transfer.to.uri();
+        let known = catalog.promises.copies.get(&uri);
+        if catalog.start.is_none() || known.is_some_and(|copy| copy.by_serve || !by_serve) {
+            return Ok(());
+        }
+        let add = |catalog: &mut Catalog| {
+            catalog
+                .promises
+                .copies
+                .entry(uri.clone())
+                .or_default()
+                .by_serve |= by_serve;
+        };
+        source.record_finding(add).await
+    }
+
     /// Reads all of the copy if that was not done for a week, and repairs it from the source.
     pub async fn read_back(&self) -> Result<(), Failure> {
         read_back::run_if_due(&self.transfer).await
@@ -205,6 +262,11 @@ impl Copier {
     /// Deletes from the copy what no point in time within `period` needs.
     pub async fn apply_retention(&self, period: Duration) -> Result<(), Failure> {
         let timeline = self.timeline().await?;
+        let copy = timeline.archive();
+        stored_period::require_kept(copy.catalog(), period, &copy.info.uri)?;
+        if copy.catalog().promises.retention_seconds != Some(period.as_secs()) {
+            Box::pin(stored_period::store(copy, period, "")).await?;
+        }
         let (storage, seals) = (
             timeline.storage().clone(),
             timeline.archive().catalog().seals.clone(),
@@ -320,6 +382,7 @@ impl Copier {
         }
         damage.extend(pass.damage);
         damage.truncate(MAX_NAMED);
+        Box::pin(report_to_source(&pair.source, &damage)).await?;
         let timeline = self.timeline().await?;
         let facts = ArchiveFacts::read(&timeline).await?;
         let restorable = facts.window().restorable();

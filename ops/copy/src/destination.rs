@@ -163,15 +163,12 @@ pub(crate) fn adopt_gaps(catalog: &mut Catalog, other: &Catalog, notes: &[Ingest
         }
     }
     catalog.put_logged_ddl(&other.logged_ddl);
-    let mut audit = other.audit;
+    let mut audits = other.evidence.clone();
     if catalog.copy.is_none() {
         // An archive may be able to compare a snapshot that its copy had to skip.
-        let compared = audit
-            .confirmed
-            .max(Ts::new(audit.differed.unwrap_or_default()));
-        audit.examined = audit.examined.min(compared);
+        audits.examined = audits.examined.min(audits.confirmed().max(audits.differed));
     }
-    catalog.audit.merge(&audit);
+    catalog.evidence.merge_audits(&audits);
 }
 
 /// Returns whether a difference reaches a log that begins at `start`, by a snapshot that was derived before it was found.
@@ -187,7 +184,14 @@ fn is_inherited(finding: &Finding, source: &Catalog, start: Ts) -> bool {
 /// The source may still end or withdraw these findings, so the copy has exactly those that are open there.
 fn mirror_open_findings(catalog: &mut Catalog, source: &Catalog) {
     let is_open_there = |finding: &Finding| source.findings().contains(finding);
-    catalog.retain_findings(|finding| !finding.is_open() || is_open_there(finding));
+    // The source repeats an audit that could not compare, once the objects are back.
+    let is_withdrawn = |finding: &Finding| {
+        finding.kind == FindingKind::Uncompared
+            && (source.truncated_to.next()..=source.evidence.examined).contains(&finding.to)
+    };
+    catalog.retain_findings(|finding| {
+        !(finding.is_open() || is_withdrawn(finding)) || is_open_there(finding)
+    });
     for finding in source.findings().iter().filter(|finding| finding.is_open()) {
         catalog.put_finding(finding);
     }

@@ -10,10 +10,10 @@ use futures::{StreamExt, TryStreamExt};
 use parking_lot::Mutex;
 use pitr_archive::Damage;
 use pitr_archive::compacted::CompactedLog;
-use pitr_archive::open::{MetaNames, MetaObject, truncated_to};
+use pitr_archive::open::{MetaNames, MetaObject, read_note, truncated_to};
 use pitr_archive::stored::StoredObject;
 use pitr_failure::Failure;
-use pitr_format::chain::{ChainLink, ChainNote};
+use pitr_format::chain::ChainLink;
 use pitr_format::object_name::{Generation, META_DIR, MetaName};
 use pitr_format::{Ts, meta, seal};
 use pitr_storage::{SharedStorage, StorageError};
@@ -52,10 +52,7 @@ pub(crate) struct CheckedMeta {
 impl CheckedMeta {
     pub fn decode(path: &str, bytes: Bytes) -> Result<Self, Damage> {
         let content = MetaObject::of(path.to_owned(), Ok(bytes.clone())).content?;
-        let note = ChainNote::find(&bytes).map_err(|error| Damage::new(path, error))?;
-        if note.is_none() && ChainLink::of(path).is_some() {
-            return Err(Damage::new(path, "it is truncated: its note is missing"));
-        }
+        let note = read_note(path, &bytes, false)?;
         let mut logs = StoredObject::of_slices(&content.slices);
         // BR may have removed the description of the last slices.
         let (_, outlined) = meta::outline(&bytes).map_err(|error| Damage::new(path, error))?;

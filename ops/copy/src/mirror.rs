@@ -11,7 +11,7 @@ use pitr_archive::stored::StoredObject;
 use pitr_catalog::snapshot_folders::{self, list_path};
 use pitr_catalog::snapshot_head::Head;
 use pitr_catalog::states::{self, State, store};
-use pitr_catalog::{Timeline, last_proof, summary};
+use pitr_catalog::{Timeline, summary};
 use pitr_failure::{Exit, Failure};
 use pitr_format::object_name::{BACKUP_LOCK, FILE_DIGESTS, SNAPSHOT_HEAD};
 use pitr_notation::time;
@@ -127,7 +127,10 @@ impl<'a> Mirror<'a> {
             Some(state) if !is_whole && store::contains(storage, state).await == Ok(false) => {
                 self.lost = before
             }
-            None if is_proven => last_proof::forget_snapshot(storage, snapshot.at).await,
+            None if is_proven => {
+                // The catalog may have one entry for all files in the folder.
+                self.results.insert(snapshot.folder.clone(), None);
+            }
             _ => {}
         }
         Ok(())
@@ -138,7 +141,7 @@ impl<'a> Mirror<'a> {
         let is_intact = |path: &str| self.results.get(path) == Some(&None);
         let mut lost = Vec::from_iter(self.lost.clone());
         lost.retain(|damage| damage.object.starts_with(pitr_catalog::states::STATES_DIR));
-        let recording = timeline.record_check(is_intact, &self.states, &lost, time::local_now());
+        let recording = timeline.report_reads(is_intact, &self.states, &lost, time::local_now());
         recording.await
     }
 

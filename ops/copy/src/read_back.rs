@@ -19,7 +19,7 @@ pub(crate) const INTERVAL_AFTER_DAMAGE: Duration = Duration::from_secs(24 * 3600
 /// Checks the copy if that is due. It stays due while damage remains.
 pub(crate) async fn run_if_due(transfer: &Transfer) -> Result<(), Failure> {
     let copy = open_copy(transfer).await?;
-    let (checked, now) = (copy.catalog().upkeep.log_read_at, time::local_now());
+    let (checked, now) = (copy.catalog().evidence.log_read_at, time::local_now());
     // Every object is checked while it is copied, so the first week begins with the first pass.
     if !checked.is_zero() {
         // A time far in the future comes from a wrong clock, and must not postpone the check until then.
@@ -28,7 +28,7 @@ pub(crate) async fn run_if_due(transfer: &Transfer) -> Result<(), Failure> {
         }
         repair_from_source(transfer).await?;
     }
-    update_catalog(transfer, |catalog| catalog.upkeep.log_read_at = now).await
+    update_catalog(transfer, |catalog| catalog.evidence.log_read_at = now).await
 }
 
 async fn repair_from_source(transfer: &Transfer) -> Result<(), Failure> {

@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 use pitr_archive::fetch::{ATTEMPTS, FetchError, get};
 use pitr_archive::stored::{PIECE, PieceSink, StoredObject};
 use pitr_archive::{Damage, Env};
+use pitr_catalog::unreadable::ReadProbe;
 use pitr_env::Pacer;
 use pitr_failure::{Code, Exit, Failure};
 use pitr_format::seal::SealPart;
@@ -129,8 +130,8 @@ impl Transfer {
     ) -> Self {
         options.concurrency = options.concurrency.max(1);
         Transfer {
-            from,
-            to,
+            from: ReadProbe::new(from, &options.env),
+            to: ReadProbe::new(to, &options.env),
             options,
             progress,
             pacer: Mutex::default(),

@@ -893,11 +893,11 @@ codes! {
         effect: "Nothing is lost: changes are still read, and are written after the next renewal.",
         action: "Run `tikv-pitr check -u PD:2379`, and fix what it reports."
     }
-    FullBackupsUnknown = 1612 => Config {
-        title: "Retention does not know the full backups of BR",
-        cause: "BR began this log, and `--retention` could delete what its full backups need.",
+    RetentionAwaitsDecision = 1612 => Config {
+        title: "Retention waits for a decision",
+        cause: "`--retention` could delete what is still needed: the archive records a longer period, its catalog was lost with its pins, or BR began the log and its full backups are not known.",
         effect: "Nothing is deleted, and the log continues.",
-        action: "Restart `serve` with `--br-backups URL`, the location of the full backups, or with `--br-backups none` if you do not restore with BR."
+        action: "Run the command that `status` prints. For a log of BR, restart `serve` with `--br-backups URL`, the location of the full backups, or with `--br-backups none` if you do not restore with BR."
     }
     JobNotRun = 1613 => Config {
         title: "No process runs a configured job",

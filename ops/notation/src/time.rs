@@ -12,6 +12,15 @@ pub use pitr_time::{
     shown_zone,
 };
 
+/// Formats a period as its flag takes it.
+pub fn period(seconds: u64) -> String {
+    let (size, unit) = [(24 * 3600, "d"), (3600, "h")]
+        .into_iter()
+        .find(|(size, _)| seconds.is_multiple_of(*size))
+        .unwrap_or((1, "s"));
+    format!("{}{unit}", seconds / size)
+}
+
 /// The physical part of a ts; the end of the calendar if it lies beyond that.
 pub fn timestamp(ts: Ts) -> Timestamp {
     let ms = i64::try_from(ts.physical_ms()).unwrap_or(i64::MAX);

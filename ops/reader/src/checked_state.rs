@@ -11,6 +11,7 @@ use pitr_archive::snapshots::Snapshot;
 use pitr_archive::snapshots::head::{Head, wanted};
 use pitr_archive::states::State;
 use pitr_archive::verdict::{self, Cause, Facts, Purpose};
+use pitr_catalog::findings;
 use pitr_catalog::meanwhile::Watch;
 use pitr_catalog::snapshot_folders::{folder_of, list_path};
 use pitr_catalog::states::examination;
@@ -18,6 +19,8 @@ use pitr_catalog::volumes_read::VolumesRead;
 use pitr_catalog::{Timeline, summary};
 use pitr_failure::restore::{restore_failure, stopped};
 use pitr_failure::{Code, Failure, NextCommand, advice, command};
+use pitr_format::finding::{Finding, FindingKind};
+use pitr_format::object_name::ROOT_DIR;
 use pitr_format::{EncodedRange, RawRange, Ts};
 use pitr_notation::{ranges, time};
 use pitr_restore_worker::base::Base;
@@ -31,6 +34,7 @@ use pitr_restore_worker::{Env, Plan, Progress, RestoreError, RestoreOptions};
 use pitr_storage::SharedStorage;
 use pitr_tikv::cluster::raw_keys::RawKeys;
 use pitr_tikv::cluster::{Cluster, scan};
+use pitr_volume::ranges::Mark;
 
 use crate::completeness::proof::LogProof;
 use crate::request::{RequestedTime, VolumeRename};
@@ -441,6 +445,7 @@ impl CheckedState {
         let is_touched = is_durable && progress.target_touched();
         let (_, records) = progress.ingested_amount();
         if let Some(Err(refusal)) = self.checked_volumes().map(|all| all.refuse_replaced()) {
+            Box::pin(self.report_replaced_volumes()).await?;
             return Err(stopped(refusal, is_touched, records));
         }
         let error = match ended {
@@ -459,6 +464,34 @@ impl CheckedState {
         })
     }
 
+    /// `juicefs destroy` deletes a range, and nobody may have noticed that. The finding lets the verdict know it, and causes a snapshot.
+    async fn report_replaced_volumes(&self) -> Result<(), Failure> {
+        let Some(origin) = self
+            .provenance
+            .as_ref()
+            .filter(|_| self.long_term().is_none())
+        else {
+            return Ok(());
+        };
+        let verdict = origin.facts.judge_from(origin.begin, self.restored);
+        let is_known = verdict.gaps().any(|gap| gap.cause.change().is_some());
+        if is_known || origin.facts.judge(self.restored).origin() != Some(origin.begin) {
+            return Ok(());
+        }
+
+        let detail = "a JuiceFS volume was destroyed and formatted anew, which bypasses the log";
+        let mut found = Vec::new();
+        for (path, at) in self.volumes.replacements() {
+            let path = self.volume.as_ref().map_or(&path, |volume| &volume.from);
+            let finding = Finding::new(FindingKind::Difference, (at.prev(), at), detail);
+            found.push(finding.of_keys(ranges::of_key(&Mark::Setting.key_of(path))));
+        }
+        origin
+            .timeline
+            .record_finding(|catalog| findings::put(catalog, &found))
+            .await
+    }
+
     /// Explains why it could not be read, and records a damaged object. Later readers avoid a damaged snapshot.
     pub async fn failure_of(
         &self,
@@ -469,8 +502,19 @@ impl CheckedState {
         let failure = self
             .explain(restore_failure(error, is_touched, records))
             .await;
-        if let (RestoreError::Damage(damage), Some(origin)) = (error, &self.provenance) {
-            Box::pin(origin.timeline.record_log_damage(damage, &failure)).await;
+        match (error, &self.provenance) {
+            (RestoreError::Damage(damage), Some(origin)) if damage.object.starts_with(ROOT_DIR) => {
+                origin.timeline.report_failure(damage, &failure).await;
+            }
+            (RestoreError::Storage(error), Some(origin))
+                if error.uri == origin.timeline.storage().uri() =>
+            {
+                let unreadable = Box::pin(origin.timeline.report_if_unreadable(error)).await;
+                if unreadable.is_some_and(|damage| folder_of(&damage.object).is_some()) {
+                    self.found_damaged_snapshot.store(true, Relaxed);
+                }
+            }
+            _ => {}
         }
         let (RestoreError::Damage(damage), Some(origin), Some(base)) =
             (error, &self.provenance, &self.base)
@@ -495,7 +539,7 @@ impl CheckedState {
                 "recover the object from a copy, or specify another full backup with `--snapshot URL`",
             );
         }
-        origin.timeline.record_snapshot_damage(damage).await;
+        origin.timeline.report_failure(damage, &failure).await;
         self.found_damaged_snapshot.store(true, Relaxed);
         let retry = if is_touched {
             "restore into an empty target"

@@ -15,10 +15,12 @@ use pitr_catalog::meanwhile::Watch;
 use pitr_catalog::states::{choice, examination};
 use pitr_catalog::{base, doubts};
 use pitr_failure::{Advice, Code, Failure};
+use pitr_format::object_name::{MetaName, oldest_change};
 use pitr_restore_worker::State;
 use pitr_restore_worker::base::Base;
 use pitr_restore_worker::open::{Begin, Hook, OpenError, Start, Time};
 use pitr_restore_worker::sst::Tables;
+use pitr_storage::StorageError;
 use pitr_tikv::cluster::raw_keys;
 use tokio::sync::OnceCell;
 
@@ -83,6 +85,9 @@ impl<'a> Opener<'a> {
     async fn explain(&self, error: OpenError) -> Failure {
         let timeline = &self.source.timeline;
         let uri = &timeline.info().uri;
+        if let Some(failed) = storage_error(&error) {
+            Box::pin(timeline.report_if_unreadable(failed)).await;
+        }
         let failure = match (error, &self.source.keys) {
             (OpenError::NotLogged, KeySelection::Ranges(keys)) => {
                 open_failure::not_logged(keys, timeline.ranges()).at(uri)
@@ -210,7 +215,7 @@ impl<'a> Opener<'a> {
             if !start.is_extended {
                 let timeline = &provenance.timeline;
                 let until = start.window.restored;
-                Box::pin(timeline.record_gaps(&proof.findings, until, &refusal)).await;
+                Box::pin(timeline.report_gaps(&proof.findings, until, &refusal)).await?;
             }
             if !self.source.policy.accept_gaps {
                 return Err(refusal);
@@ -231,6 +236,15 @@ impl<'a> Opener<'a> {
         let mut limits = self.source.timeline.key_index;
         limits.max_bytes = max_bytes;
         start.plan_by_keys(self.work_files(), limits).await
+    }
+}
+
+fn storage_error(error: &OpenError) -> Option<&StorageError> {
+    match error {
+        OpenError::Archive(ArchiveError::Storage(error))
+        | OpenError::Plan(PlanError::Storage(error))
+        | OpenError::UnreadableSnapshot(_, ListError::Storage(error)) => Some(error),
+        _ => None,
     }
 }
 
@@ -309,7 +323,11 @@ impl Hook for Opener<'_> {
             OpenError::Plan(PlanError::Damage(found)) => {
                 let refusal = self.explain(PlanError::Damage(found.clone()).into()).await;
                 let timeline = &self.source.timeline;
-                timeline.record_log_damage(&found, &refusal).await;
+                // Each reader finds the damage of other objects again, and their names show no time.
+                if MetaName::parse(&found.object).is_ok() || oldest_change(&found.object).is_some()
+                {
+                    timeline.report_failure(&found, &refusal).await;
+                }
                 of_hook(refusal)
             }
             other => other,

@@ -1,14 +1,14 @@
 //! Proves the whole log of an archive, for `gaps`, `verify data`, `keep` and retention, and records the result.
 
 use pitr_archive::coverage::{self, Completeness, ProofScope};
-use pitr_archive::inventory::{Inventory, LastCheck, gaps, lost_metas, tail};
+use pitr_archive::inventory::{Inventory, gaps, lost_metas, tail};
 use pitr_archive::snapshots::Snapshot;
 use pitr_archive::verdict::{self, Cause, Gap, Grade, Origin};
-use pitr_catalog::last_proof::{self, Look};
 use pitr_catalog::states::{choice, examination, losses, store};
 use pitr_catalog::time_gate::Limit;
 use pitr_catalog::{Timeline, When, doubts, snapshot_folders};
 use pitr_failure::{Advice, Code, Exit, Failure};
+use pitr_format::catalog::evidence::{Listing, joined_holes};
 use pitr_format::{EncodedRange, Ts};
 use pitr_notation::ranges::RawRange;
 use pitr_notation::time;
@@ -39,24 +39,8 @@ pub struct Assessment {
     requested: Option<verdict::Verdict>,
 }
 
-/// What is known of the bytes of records and snapshots.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Content {
-    /// All have just been read. The caller reports what is damaged in the log.
-    JustRead {
-        /// Snapshots with a damaged file.
-        damaged_snapshots: Vec<Ts>,
-    },
-    /// What `verify data` found the last time.
-    AsLastRead,
-}
-
 /// Finds all points in time that can be restored. The completeness is that of a restore to `until`.
-pub async fn assess(
-    timeline: &Timeline,
-    until: Ts,
-    content: Content,
-) -> Result<Assessment, Failure> {
+pub async fn assess(timeline: &Timeline, until: Ts) -> Result<Assessment, Failure> {
     let archive = timeline.archive();
     let proof = coverage::examine(
         archive,
@@ -64,21 +48,9 @@ pub async fn assess(
         timeline.completeness_cache.as_deref(),
     )
     .await?;
-    let last_check = match content {
-        Content::JustRead { damaged_snapshots } => Some(LastCheck {
-            damaged_snapshots: damaged_snapshots.into_iter().map(Ts::get).collect(),
-            ..LastCheck::default()
-        }),
-        Content::AsLastRead => LastCheck::read(timeline.storage()).await?,
-    };
     let listed = snapshot_folders::objects(timeline.storage()).await?;
-    let mut inventory = Inventory::load_with(
-        archive,
-        &timeline.query(timeline.ranges(), None),
-        last_check,
-        &listed,
-    )
-    .await?;
+    let mut inventory =
+        Inventory::load_with(archive, &timeline.query(timeline.ranges(), None), &listed).await?;
     gaps::add_proof(&mut inventory.facts, &proof);
     let facts = &mut inventory.facts;
     Box::pin(archived::review(timeline, until, facts)).await;
@@ -159,10 +131,15 @@ impl Assessment {
         log.verdict() != Completeness::Gaps && (is_damaged || is_lost)
     }
 
-    /// Records it as the last check of the whole archive, if the caller may write. `found_damage`: the command has read damaged records.
-    pub async fn record(&self, timeline: &Timeline, verb: &str, found_damage: bool) {
+    /// Records it as the last check of the whole archive. `found_damage`: the command has read damaged records.
+    pub async fn record(
+        &self,
+        timeline: &Timeline,
+        verb: &str,
+        found_damage: bool,
+    ) -> Result<(), Failure> {
         let (facts, archive) = (&self.archive.inventory.facts, timeline.archive());
-        let mut check = self.look(verb).into_check();
+        let mut check = self.listing(timeline, verb);
         if found_damage
             || self
                 .completeness
@@ -170,30 +147,16 @@ impl Assessment {
                 .gaps()
                 .any(|gap| gap.cause == Cause::Corrupt)
         {
-            LastCheck::DAMAGED.clone_into(&mut check.outcome);
+            Listing::DAMAGED.clone_into(&mut check.outcome);
         }
-        let times = |gap: &Gap| (gap.after.get(), gap.up_to.get());
-        let corrupt = facts
-            .gaps()
-            .iter()
-            .filter(|gap| gap.cause == Cause::Corrupt)
-            .map(times);
-        check.damaged_time = corrupt.reduce(|a, b| (a.0.min(b.0), a.1.max(b.1)));
-        check.damaged_snapshots.extend(
-            self.archive
-                .inventory
-                .last_check
-                .iter()
-                .flat_map(|last| &last.damaged_snapshots),
-        );
         // The end of TiKV's log may still be sealed.
         let seals = &archive.catalog().seals;
         let is_being_sealed =
             !seals.is_empty() && archive.claim().is_some_and(|claim| claim.by_stores);
         let settled = if is_being_sealed {
-            seals.until.get()
+            seals.until
         } else {
-            u64::MAX
+            Ts::MAX
         };
         let unproven = facts
             .gaps()
@@ -201,22 +164,22 @@ impl Assessment {
             .filter(|gap| gap.cause.is_lack_of_proof())
             // The catalog has these, and may withdraw them.
             .filter(|gap| !matches!(gap.cause, Cause::Unmonitored(_) | Cause::Unconfirmed))
-            .map(times);
-        check.unproven = last_proof::joined(
-            unproven
-                .map(|(after, up_to)| (after, up_to.min(settled)))
-                .filter(|(after, up_to)| after < up_to),
-        );
-        last_proof::replace(timeline.storage(), &check).await;
+            .map(|gap| (gap.after, gap.up_to.min(settled)));
+        check.unproven = joined_holes(unproven.filter(|(after, up_to)| after < up_to));
+        timeline
+            .record_evidence(|evidence| evidence.listing = Some(check.clone()))
+            .await
     }
 
-    fn look<'a>(&self, verb: &'a str) -> Look<'a> {
-        Look {
+    fn listing(&self, timeline: &Timeline, verb: &str) -> Listing {
+        let log = &self.completeness;
+        Listing::new(
             verb,
-            until: self.completeness.until,
-            outcome: self.log.as_str(),
-            holes: self.completeness.holes(),
-        }
+            timeline.now(),
+            log.until,
+            self.log.as_str(),
+            &log.holes(),
+        )
     }
 }
 
@@ -233,7 +196,7 @@ pub async fn find_gaps(timeline: &Timeline, when: &When) -> Result<Assessment, F
         .transpose()?
         .unwrap_or(end);
     let until = if is_state { end } else { asked.min(end) };
-    let mut assessed = assess(timeline, until, Content::AsLastRead).await?;
+    let mut assessed = assess(timeline, until).await?;
     let facts = &assessed.archive.inventory.facts;
     assessed.requested = when.fixed().map(|at| facts.judge(at));
     if assessed
@@ -264,9 +227,12 @@ pub async fn find_gaps(timeline: &Timeline, when: &When) -> Result<Assessment, F
     assessed.damaged_states = Box::pin(damaged_states(timeline)).await?;
     assessed.stale_checkpoint = doubts::stale_checkpoint(archive).await;
     if when.point.is_none() {
-        assessed.record(timeline, "gaps", false).await;
+        assessed.record(timeline, "gaps", false).await?;
     } else {
-        last_proof::keep(timeline.storage(), assessed.look("gaps")).await;
+        let listing = assessed.listing(timeline, "gaps");
+        timeline
+            .record_evidence(|evidence| evidence.put_partial_listing(&listing))
+            .await?;
     }
     Ok(assessed)
 }

@@ -7,20 +7,20 @@ use std::time::Duration;
 use pitr_archive::inventory::Inventory;
 use pitr_archive::snapshots::Snapshot;
 use pitr_archive::verdict::{Cause, Facts};
-use pitr_catalog::last_proof::{Hole, LastProof, joined};
 use pitr_catalog::{Timeline, findings};
 use pitr_failure::Failure;
 use pitr_format::Ts;
+use pitr_format::catalog::evidence::joined_holes;
 use pitr_notation::time;
 use pitr_reader::DamagedSnapshot;
 use pitr_reader::br::BrWindow;
 use pitr_reader::tidb::index_builds;
 
-use crate::check_ages::OldestChecks;
+use crate::check_ages::{LateCheck, OldestChecks};
 use crate::daily_work::SnapshotInterval;
 use crate::last_cost;
 use crate::last_runs::{self, Kind, LastRun, Outcome};
-use crate::report::{Pin, VerdictReport};
+use crate::report::{Hole, LastProof, Pin, VerdictReport};
 use crate::window::{ArchiveState, RecoverableReport};
 
 /// The state of an archive. Reading it takes no meta, no log file and no SST file.
@@ -37,20 +37,22 @@ pub struct ArchiveFacts {
 impl ArchiveFacts {
     /// Reads the facts for all keys of the log, with the results of verifications and the cost.
     pub async fn read(timeline: &Timeline) -> Result<Self, Failure> {
-        let storage = timeline.storage();
-        let (inventory, verifications, cost) = tokio::join!(
+        let catalog = timeline.archive().catalog();
+        let (inventory, cost) = tokio::join!(
             timeline.inventory(None),
-            last_runs::read(storage),
-            last_cost::last(storage)
+            last_cost::last(timeline.storage())
         );
         let mut facts = ArchiveFacts::of(timeline, inventory?);
-        (facts.state.verifications, facts.state.cost) = (verifications?, cost?);
-        facts.state.confirmed_at = confirmed_at(timeline, &facts.state.verifications);
-        facts.state.oldest_checks = OldestChecks::of(
-            timeline.archive().catalog(),
-            &facts.inventory,
-            &facts.state.verifications,
-        );
+        facts.state.cost = cost?;
+        facts.state.verifications = last_runs::of(catalog);
+
+        let confirmed = last_runs::last_confirmed(catalog);
+        facts.state.confirmed_at = (!confirmed.is_zero()).then(|| time::show(confirmed));
+        facts.state.oldest_checks = OldestChecks::of(catalog, &facts.inventory);
+        facts.state.late_check = LateCheck::of(catalog, &facts.inventory);
+        let copies = catalog.promises.copies.iter();
+        let of_serve = copies.filter(|(_, copy)| copy.by_serve);
+        facts.state.promised_copies = of_serve.map(|(uri, _)| uri.clone()).collect();
         facts.state.restore_seconds = restore_seconds(&facts.state, facts.newest_snapshot_bytes);
         facts.state.br = BrWindow::read(timeline, &facts.inventory.facts).await?;
         Ok(facts)
@@ -59,7 +61,13 @@ impl ArchiveFacts {
     pub(crate) fn of(timeline: &Timeline, inventory: Inventory) -> Self {
         let facts = &inventory.facts;
         let mut state = ArchiveState {
-            last_proof: inventory.last_check.as_ref().map(LastProof::of),
+            last_proof: timeline
+                .archive()
+                .catalog()
+                .evidence
+                .listing
+                .as_ref()
+                .map(LastProof::of),
             snapshots: inventory
                 .usable()
                 .map(|snapshot| time::show(snapshot.at))
@@ -117,11 +125,6 @@ impl Deref for ArchiveFacts {
     }
 }
 
-fn confirmed_at(timeline: &Timeline, runs: &[LastRun]) -> Option<time::Shown> {
-    let newest = last_runs::last_confirmed(timeline.archive().catalog(), runs);
-    (!newest.is_zero()).then(|| time::show(newest))
-}
-
 /// How long a restore to the end of the log takes that begins with the newest snapshot.
 fn restore_seconds(state: &ArchiveState, newest_bytes: u64) -> Option<u64> {
     let measured = |run: &&LastRun| run.kind == Kind::Restore && run.outcome == Outcome::Passed;
@@ -161,10 +164,7 @@ fn bypasses(facts: &Facts) -> Vec<Hole> {
         Cause::Damaged(_) if gap.up_to == Ts::MAX => Some((gap.after, gap.up_to)),
         _ => None,
     });
-    joined(times.map(|(after, up_to)| (after.get(), up_to.get())))
-        .into_iter()
-        .map(Hole::from)
-        .collect()
+    joined_holes(times).into_iter().map(Hole::from).collect()
 }
 
 #[cfg(test)]

@@ -1,23 +1,20 @@
-//! `tikv-pitr/last-verify-restore.json` and `tikv-pitr/last-verify-live.json`: the last verifications of an archive that came to a
-//! result.
-//!
-//! ```json
-//! {"at":470630700887572481,"moment":470630700887500000,"milliseconds":12500,"outcome":"passed","keys":641,
-//!  "read":{"snapshot_bytes":2048,"log_bytes":1024,"log_milliseconds":60000}}
-//! ```
+//! The last test restore and the last comparison with the running cluster, as commands and jobs record and show them.
 
 use std::time::Duration;
 
-use pitr_buckets::json;
+use pitr_catalog::Timeline;
 use pitr_failure::{Code, Failure};
+use pitr_format::Ts;
 use pitr_format::catalog::Catalog;
-use pitr_format::{Ts, object_name};
+use pitr_format::catalog::evidence::{self, Amounts, Evidence, Run};
 use pitr_notation::time;
-use pitr_storage::{SharedStorage, StorageError};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::restore_time::ReadAmounts;
+
+/// Every reader of the archive loads the catalog.
+const MAX_PROBLEM_CHARS: usize = 2048;
 
 /// What is compared with the archive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -38,13 +35,6 @@ impl Kind {
         match self {
             Kind::Restore => "restore",
             Kind::Live => "live",
-        }
-    }
-
-    fn object(self) -> &'static str {
-        match self {
-            Kind::Restore => object_name::LAST_VERIFY_RESTORE,
-            Kind::Live => object_name::LAST_VERIFY_LIVE,
         }
     }
 }
@@ -96,26 +86,23 @@ pub struct LastRun {
 }
 
 /// Returns the last point in time at which a snapshot or `verify live` has confirmed the log; zero if none has.
-pub fn last_confirmed(catalog: &Catalog, runs: &[LastRun]) -> Ts {
-    runs.iter()
-        .filter(|run| run.kind == Kind::Live && run.outcome == Outcome::Passed)
-        .map(|run| run.moment.ts())
-        .fold(catalog.audit.confirmed, Ts::max)
+pub fn last_confirmed(catalog: &Catalog) -> Ts {
+    let live = catalog.evidence.live.iter();
+    live.filter(|run| run.outcome == evidence::Outcome::Passed)
+        .map(|run| run.moment)
+        .fold(catalog.evidence.confirmed(), Ts::max)
 }
 
-#[derive(Serialize, Deserialize)]
-struct Stored {
-    at: u64,
-    moment: u64,
-    milliseconds: u64,
-    outcome: Outcome,
-    keys: u64,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    read: Option<ReadAmounts>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    share_percent: Option<u32>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    problem: Option<String>,
+/// Returns the last run of each kind that has one.
+pub fn of(catalog: &Catalog) -> Vec<LastRun> {
+    let runs = [&catalog.evidence.restore, &catalog.evidence.live];
+    let present =
+        |(kind, run): (Kind, &Option<Run>)| Some(LastRun::from_stored(kind, run.as_ref()?));
+    Kind::ALL
+        .into_iter()
+        .zip(runs)
+        .filter_map(present)
+        .collect()
 }
 
 impl LastRun {
@@ -127,29 +114,93 @@ impl LastRun {
         took: Duration,
         keys: Result<u64, &Failure>,
     ) -> Option<Self> {
-        let (outcome, keys, problem) = match keys {
-            Ok(keys) => (Outcome::Passed, keys, None),
-            Err(failure) => match failure.code {
-                Code::ArchiveDamaged
+        (keys.is_ok() || keys.is_err_and(LastRun::is_result))
+            .then(|| LastRun::new(kind, moment, read, took, keys))
+    }
+
+    /// Returns whether a failure shows a defect of the archive.
+    pub fn is_result(failure: &Failure) -> bool {
+        matches!(
+            failure.code,
+            Code::ArchiveDamaged
                 | Code::ArchiveIncomplete
                 | Code::RestoredAroundGaps
                 | Code::VolumeReplaced
                 | Code::ClusterDiffers
-                | Code::TargetDiffers => (Outcome::Failed, 0, Some(failure.what.clone())),
-                _ => return None,
-            },
-        };
-        Some(LastRun {
+                | Code::TargetDiffers
+        )
+    }
+
+    /// Like [`LastRun::of`], with any failure as a result.
+    pub fn new(
+        kind: Kind,
+        moment: Ts,
+        read: ReadAmounts,
+        took: Duration,
+        keys: Result<u64, &Failure>,
+    ) -> Self {
+        LastRun {
             kind,
             at: time::show(time::local_now()),
             moment: time::show(moment),
             milliseconds: took.as_millis() as u64,
-            outcome,
-            keys,
+            outcome: keys.map_or(Outcome::Failed, |_| Outcome::Passed),
+            keys: keys.unwrap_or_default(),
             read: Some(read),
             share_percent: None,
-            problem,
-        })
+            problem: keys.err().map(|failure| failure.what.clone()),
+        }
+    }
+
+    fn from_stored(kind: Kind, run: &Run) -> Self {
+        LastRun {
+            kind,
+            at: time::show(run.at),
+            moment: time::show(run.moment),
+            milliseconds: run.milliseconds,
+            outcome: match run.outcome {
+                evidence::Outcome::Passed => Outcome::Passed,
+                evidence::Outcome::Failed => Outcome::Failed,
+            },
+            keys: run.keys,
+            read: run.read.map(|read| ReadAmounts {
+                snapshot_bytes: read.snapshot_bytes,
+                log_bytes: read.log_bytes,
+                log_milliseconds: read.log_milliseconds,
+            }),
+            share_percent: run.share_percent,
+            problem: run.problem.clone(),
+        }
+    }
+
+    fn to_stored(&self, timeline: &Timeline) -> Run {
+        // A failure may quote keys, and the catalog is not encrypted.
+        let is_encrypted = timeline.archive().catalog().key_ring.is_some();
+        let describe = |problem: &String| {
+            if is_encrypted && !self.is_lost_meta() {
+                format!("`verify {}` shows the details", self.kind.as_str())
+            } else {
+                problem.chars().take(MAX_PROBLEM_CHARS).collect()
+            }
+        };
+        Run {
+            at: timeline.now(),
+            moment: self.moment.ts(),
+            milliseconds: self.milliseconds,
+            outcome: match self.outcome {
+                Outcome::Passed => evidence::Outcome::Passed,
+                Outcome::Failed => evidence::Outcome::Failed,
+            },
+            keys: self.keys,
+            read: self.read.map(|read| Amounts {
+                snapshot_bytes: read.snapshot_bytes,
+                log_bytes: read.log_bytes,
+                log_milliseconds: read.log_milliseconds,
+            }),
+            share_percent: self.share_percent,
+            problem: self.problem.as_ref().map(describe),
+            failing_since: None,
+        }
     }
 
     /// Whether it failed because of a log file that no meta refers to.
@@ -176,78 +227,31 @@ impl LastRun {
     }
 }
 
-/// Leaves a result in the archive, where the caller may write.
-pub async fn keep(archive: &SharedStorage, run: &LastRun) {
-    // The description of a difference quotes keys, and the object is not encrypted.
-    let quotes_keys = run.kind == Kind::Live && archive.keys().is_some() && !run.is_lost_meta();
-    let problem = match &run.problem {
-        Some(_) if quotes_keys => {
-            Some("the comparison failed; `verify live` shows the details".to_owned())
+/// Records a run, together with what else it has `proven`.
+pub async fn record(
+    timeline: &Timeline,
+    run: &LastRun,
+    proven: impl Fn(&mut Evidence),
+) -> Result<(), Failure> {
+    let stored = run.to_stored(timeline);
+    let newest = newest_snapshot(timeline).await;
+    let change = |evidence: &mut Evidence| {
+        match run.kind {
+            Kind::Restore => evidence.put_restore(&stored, newest),
+            Kind::Live => evidence.live = Some(stored.clone()),
         }
-        problem => problem.clone(),
+        proven(evidence);
     };
-    let stored = Stored {
-        at: run.at.tso,
-        moment: run.moment.tso,
-        milliseconds: run.milliseconds,
-        outcome: run.outcome,
-        keys: run.keys,
-        read: run.read,
-        share_percent: run.share_percent,
-        problem,
-    };
-    json::write_result(archive, run.kind.object(), &stored).await;
+    timeline.record_evidence(change).await
 }
 
-/// Reads the last results, of which there may be none.
-pub async fn read(archive: &SharedStorage) -> Result<Vec<LastRun>, StorageError> {
-    let mut runs = Vec::new();
-    for kind in Kind::ALL {
-        if let Some(stored) = json::read_result::<Stored>(archive, kind.object()).await? {
-            runs.push(LastRun {
-                kind,
-                at: time::show(Ts::new(stored.at)),
-                moment: time::show(Ts::new(stored.moment)),
-                milliseconds: stored.milliseconds,
-                outcome: stored.outcome,
-                keys: stored.keys,
-                read: stored.read,
-                share_percent: stored.share_percent,
-                problem: stored.problem,
-            });
-        }
-    }
-    Ok(runs)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test]
-    async fn the_last_result_of_each_kind_is_found_again_and_a_run_without_a_result_hides_none() {
-        let archive = pitr_storage::open_url("memory://").unwrap();
-        assert_eq!(read(&archive).await.unwrap(), []);
-        let failed = |code| Err(Failure::new(code, "what failed"));
-        let amounts = ReadAmounts {
-            snapshot_bytes: 1,
-            log_bytes: 2,
-            log_milliseconds: 3,
-        };
-        let took = Duration::from_millis(1500);
-        let run = |kind, keys: Result<u64, Failure>| {
-            LastRun::of(kind, Ts::new(7), amounts, took, keys.as_ref().copied())
-        };
-        assert_eq!(run(Kind::Live, failed(Code::StorageUnreachable)), None);
-        let differs = run(Kind::Live, failed(Code::ClusterDiffers)).unwrap();
-        assert!(
-            differs.line().ends_with("what failed"),
-            "{}",
-            differs.line()
-        );
-        keep(&archive, &differs).await;
-        let passed = run(Kind::Restore, Ok(3)).unwrap();
-        keep(&archive, &passed).await;
-        assert_eq!(read(&archive).await.unwrap(), [passed, differs]);
-    }
+/// If that is not known, every run counts as one of the latest state.
+async fn newest_snapshot(timeline: &Timeline) -> Ts {
+    let inventory = Box::pin(timeline.inventory(Some(Ts::MAX))).await;
+    let facts = inventory.map(|it| it.facts).unwrap_or_default();
+    let reached = facts
+        .snapshots
+        .iter()
+        .rfind(|it| Some(it.at) <= facts.log_end);
+    reached.map_or(Ts::ZERO, |origin| origin.based_on)
 }

@@ -24,5 +24,5 @@ mod window;
 pub use pitr_archive::verdict::Grade;
 
 pub use facts::ArchiveFacts;
-pub use report::{Defect, Doubt, Pin, Stretch, VerdictReport};
+pub use report::{Defect, Doubt, Hole, LastProof, Pin, Stretch, VerdictReport};
 pub use window::{ArchiveState, RecoverableReport, RecoveryWindow};

@@ -9,7 +9,7 @@ use pitr_format::Ts;
 use pitr_notation::time;
 use pitr_reader::resolve;
 
-use crate::assessment::{self, Content};
+use crate::assessment;
 
 /// Pins a point in time, unless a restore to it would be refused. A name that pins an earlier time covers this one too, and stays as
 /// it is; one that pins a later time is an error.
@@ -80,7 +80,7 @@ async fn require_restorable(archive: &Archive, at: Ts) -> Result<Option<String>,
     let until = at
         .min(archive.info.log_max.unwrap_or_default())
         .max(archive.info.log_min());
-    let mut facts = assessment::assess(&timeline, until, Content::AsLastRead)
+    let mut facts = assessment::assess(&timeline, until)
         .await?
         .archive
         .inventory

@@ -3,6 +3,7 @@
 use pitr_archive::verdict::{Cause, Facts, Gap, Grade, Period};
 use pitr_catalog::doubts;
 use pitr_failure::Advice;
+use pitr_format::catalog::evidence::Listing;
 use pitr_format::{Ts, ts};
 use pitr_notation::time::{self, Shown};
 use pitr_reader::DamagedSnapshot;
@@ -19,6 +20,58 @@ pub struct Stretch {
     pub from: Shown,
     /// The last one.
     pub to: Shown,
+}
+
+/// What the last look at an archive found.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct LastProof {
+    /// The verb that looked.
+    pub verb: String,
+    /// When it did.
+    pub at: time::Shown,
+    /// Up to which moment of the log.
+    pub until: time::Shown,
+    /// `proven`, `unknown` or `gaps` (as `gaps` says it), `damaged`, or `restored` after a restore that was proved.
+    pub outcome: String,
+    /// Times in which changes of some keys are missing, earliest first. Empty after a loss: nobody knows when.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub holes: Vec<Hole>,
+}
+
+/// A time in which changes of some keys are missing.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Hole {
+    /// Changes after this.
+    pub from: time::Shown,
+    /// Changes up to this.
+    pub to: time::Shown,
+}
+
+impl From<(u64, u64)> for Hole {
+    fn from((from, to): (u64, u64)) -> Self {
+        Hole {
+            from: time::show(Ts::new(from)),
+            to: time::show(Ts::new(to)),
+        }
+    }
+}
+
+impl LastProof {
+    /// Whether a part of the archive is missing or damaged.
+    pub fn found_a_loss(&self) -> bool {
+        Listing::is_loss(&self.outcome)
+    }
+
+    /// Presents a stored check.
+    pub fn of(check: &Listing) -> Self {
+        LastProof {
+            verb: check.verb.clone(),
+            at: time::show(Ts::new(check.at)),
+            until: time::show(Ts::new(check.until)),
+            outcome: check.outcome.clone(),
+            holes: check.holes.iter().copied().map(Hole::from).collect(),
+        }
+    }
 }
 
 /// A point in time from which on the archive is retained.

@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use pitr_archive::inventory::{LastCheck, gaps};
+use pitr_archive::inventory::gaps;
 use pitr_archive::verdict::{Cause, Facts, Gap, Grade, Origin};
-use pitr_catalog::last_proof::{Hole, LastProof};
 use pitr_catalog::stretches::{NAMED_STRETCHES, in_words};
 use pitr_format::Ts;
+use pitr_format::catalog::evidence::Listing;
 use pitr_format::catalog::upkeep::Cadence;
 use pitr_notation::plural::counted;
 use pitr_notation::time::{self, Shown};
@@ -15,11 +15,11 @@ use pitr_reader::br::BrWindow;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::check_ages::OldestChecks;
+use crate::check_ages::{LateCheck, OldestChecks};
 use crate::daily_work::SnapshotInterval;
 use crate::last_cost::LastCost;
 use crate::last_runs::LastRun;
-use crate::report::{Defect, Doubt, Pin, Stretch, VerdictReport};
+use crate::report::{Defect, Doubt, Hole, LastProof, Pin, Stretch, VerdictReport};
 
 /// To which moments an archive can be restored.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -54,6 +54,12 @@ pub struct ArchiveState {
     /// The oldest results of the periodic checks. Absent if no `serve` reads the archive back.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub oldest_checks: Option<OldestChecks>,
+    /// The check whose last result is older than `serve` promises, if there is one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub late_check: Option<LateCheck>,
+    /// The copies that `serve` was asked to maintain, without credentials.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub promised_copies: Vec<String>,
     /// Whether the latest state is inexact only because TiDB has built indexes, for which a restore prints SQL.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub needs_index_repair: bool,
@@ -166,13 +172,16 @@ impl ArchiveState {
         }));
         if let Some(proof) = &self.last_proof {
             let holes = proof.holes.iter().map(|hole| (hole.from.tso, hole.to.tso));
-            let check = LastCheck {
+            let check = Listing {
                 until: proof.until.tso,
                 outcome: proof.outcome.clone(),
                 holes: holes.collect(),
-                ..LastCheck::default()
+                ..Listing::default()
             };
             gaps::add_recorded(&mut facts, check.missing());
+            if check.outcome == Listing::DAMAGED && check.holes.is_empty() {
+                facts.add_gaps([Gap::new((Ts::ZERO, proof.until.ts()), Cause::Corrupt)]);
+            }
         }
         Some(facts)
     }

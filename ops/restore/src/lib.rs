@@ -15,7 +15,7 @@
 //! │  ├─ ClusterTarget        target.rs            spreads the regions; files to every peer of their region, then ingest
 //! │  └─ ProvenLedger         proven_ledger.rs     reads each partition back, and compares it with the archive
 //! ├─ separate_from_originals juicefs_counters.rs  restored volumes must not overwrite or delete files of living ones
-//! └─ last_proof::keep                             leaves the result in the archive
+//! └─ Timeline::record_evidence                    leaves the result in the archive
 //! ```
 
 pub mod archived_volumes;

@@ -6,10 +6,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::{BoxFuture, Shared};
-use pitr_catalog::last_proof::{self, Look};
 use pitr_cluster::tls::Security;
 use pitr_failure::restore::{self, interrupted};
 use pitr_failure::{Advice, Code, Failure};
+use pitr_format::catalog::evidence::Listing;
 use pitr_format::{EncodedRange, Ts};
 use pitr_notation::time;
 use pitr_reader::tidb::{may_have_schema, unreadable};
@@ -633,15 +633,14 @@ async fn record(restored: &Restored) {
     let (Some(LogState { timeline, .. }), None) = (&plan.log, plan.long_term()) else {
         return;
     };
-    let look = Look {
-        verb: "restore point",
-        until: restored.plan.restored,
-        outcome: match restored.log_report() {
-            None => "restored, but not proved",
-            Some(_) if restored.problem.is_none() => "restored",
-            Some(_) => "not restored as the archive has it",
-        },
-        holes: Vec::new(),
+    let outcome = match restored.log_report() {
+        None => "restored, but not proved",
+        Some(_) if restored.problem.is_none() => "restored",
+        Some(_) => "not restored as the archive has it",
     };
-    last_proof::keep(timeline.storage(), look).await;
+    let listing = Listing::new("restore point", timeline.now(), plan.restored, outcome, &[]);
+    let recording = timeline.record_evidence(|evidence| evidence.put_partial_listing(&listing));
+    if let Err(failure) = recording.await {
+        tracing::info!(reason = failure.one_line(), "the result is not recorded");
+    }
 }

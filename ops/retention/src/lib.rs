@@ -18,6 +18,7 @@ mod promises;
 mod rehearsal;
 mod removal;
 pub mod states;
+pub mod stored_period;
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -38,7 +39,7 @@ use pitr_catalog::time_gate::Limit;
 use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
 use pitr_notation::time;
-use pitr_recovery_window::assessment::{self, Content};
+use pitr_recovery_window::assessment;
 use pitr_storage::ObjectVersion;
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -154,7 +155,7 @@ impl Retention {
             let checked = Limit::Checkpoint(info).check(ts);
             checked.map_err(|failure| failure.effect("nothing was removed"))?;
         }
-        let assessed = assessment::assess(&timeline, end, Content::AsLastRead).await?;
+        let assessed = assessment::assess(&timeline, end).await?;
         let facts = assessed.archive.inventory.facts;
         let (mut usable, mut damaged, mut distorted) = (Vec::new(), Vec::new(), Vec::new());
         for snapshot in assessed
@@ -810,6 +811,7 @@ mod tests {
             let safeguards = Safeguards {
                 two_snapshots,
                 pending_audit,
+                failed_restore: false,
             };
             let (keep, change) = (Keep::Period(at(2, 5)), PolicyChange::default());
             let planning = Retention::plan_guarded(open(&storage).await, keep, safeguards, change);

@@ -4,6 +4,7 @@
 //! can be restored either stays in the log, or has an intact long-term state.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use pitr_archive::Archive;
 use pitr_archive::inventory::gaps;
@@ -13,6 +14,7 @@ use pitr_catalog::states::{Index, Period, State, Unit, losses};
 use pitr_checks::audit;
 use pitr_failure::Failure;
 use pitr_format::Ts;
+use pitr_notation::time;
 
 use super::Keep;
 use super::choice::{Choice, History};
@@ -26,6 +28,9 @@ const NOT_EXACT: &str = "its long-term state is damaged, and the log is not exac
 const SECOND_SNAPSHOT: &str = "its snapshot is one of the two newest of the cluster: `status` shows why no newer one was taken";
 const AWAITS_AUDIT: &str =
     "the next snapshot has not been compared with it: `status` shows why the audit is late";
+const FAILED_RESTORE: &str = "the latest state fails its test restore: `status` shows why";
+/// How long the log waits for the audit of the snapshot that ends it.
+const AUDIT_WAIT: Duration = Duration::from_secs(3 * 24 * 3600);
 
 /// What the checks of `serve` need besides the retention period.
 #[derive(Clone, Copy, Debug, Default)]
@@ -34,13 +39,17 @@ pub struct Safeguards {
     pub two_snapshots: bool,
     /// Retains the log that a pending audit reads.
     pub pending_audit: bool,
+    /// Retains everything while the latest state fails its test restore.
+    pub failed_restore: bool,
 }
 
 impl Safeguards {
     /// Returns the times of the two snapshots that the next audit compares, if this process waits for it.
     pub(super) fn next_audit(self, archive: &Archive, facts: &Facts) -> Option<(Ts, Ts)> {
         let can_audit = archive.catalog().key_ring.is_none() || archive.storage().keys().is_some();
-        audit::next_pair(archive.catalog(), facts).filter(|_| self.pending_audit && can_audit)
+        let is_recent = |next: Ts| time::lag(facts.log_end.unwrap_or_default(), next) < AUDIT_WAIT;
+        audit::next_pair(archive.catalog(), facts)
+            .filter(|(_, next)| self.pending_audit && can_audit && is_recent(*next))
     }
 
     fn promises(self, archive: &Archive, facts: &Facts) -> Vec<Promise> {
@@ -48,7 +57,11 @@ impl Safeguards {
         let count = if self.two_snapshots { 2 } else { 0 };
         let second = of_cluster.rev().take(count).map(|it| it.at).min();
         let audited = self.next_audit(archive, facts);
+        let has_failed =
+            self.failed_restore && archive.catalog().evidence.failed_restore().is_some();
+        let oldest = facts.origins().next().filter(|_| has_failed);
         let promises = [
+            oldest.map(|origin| Promise::Safeguard(origin.at, FAILED_RESTORE)),
             second.map(|at| Promise::Safeguard(at, SECOND_SNAPSHOT)),
             audited.map(|(previous, _)| Promise::Safeguard(previous, AWAITS_AUDIT)),
         ];
@@ -185,10 +198,10 @@ impl Promises {
         let created = due.states.iter().map(|new| new.at);
         let times: Vec<_> = created.clone().chain(retained).collect();
         // Until the log is confirmed, only its snapshots are exact.
-        let needs_all = catalog.audit.unconfirmed_since().is_some()
+        let needs_all = catalog.evidence.unconfirmed_since().is_some()
             && !index.policy.is_empty()
             && !deleted.is_empty();
-        let pending = pending_audits(facts, catalog.audit.examined);
+        let pending = pending_audits(facts, catalog.evidence.examined);
         let (unread, unaudited): (Vec<_>, Vec<_>) = pending
             .filter(|(after, snapshot)| {
                 let concerns = |at: &Ts| after < at && *at < snapshot.at;

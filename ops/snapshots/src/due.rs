@@ -2,23 +2,26 @@
 
 use std::time::Duration;
 
+use jiff::tz::TimeZone;
 use pitr_archive::fetch::FetchError;
+use pitr_archive::inventory::Inventory;
 use pitr_archive::verdict::{Facts, Grade};
 use pitr_archive::{Env, seals};
 use pitr_authority::archive_identity;
 use pitr_catalog::base::{self, Snapshot, SnapshotState};
 use pitr_catalog::snapshot_head::Head;
+use pitr_catalog::states::{Period, Unit};
 use pitr_catalog::{Timeline, lineage, snapshot_folders};
 use pitr_cluster::kv::BACKUP_AGE;
 use pitr_cluster::pd::is_history_lost;
 use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
+use pitr_format::catalog::Catalog;
 use pitr_format::object_name::{SNAPSHOT_HEAD, SNAPSHOTS_DIR};
 use pitr_format::snapshot_meta::SnapshotMeta;
 use pitr_notation::time;
 use pitr_proto::backup::storage_backend::Backend;
 use pitr_proto::backup::{AzureBlobStorage, Gcs, Local, S3, StorageBackend};
-use pitr_reader::completeness::has_unsupervised_period;
 use pitr_reader::tidb::index_builds;
 use pitr_recovery_window::daily_work::GROWTH_PERCENT;
 use pitr_recovery_window::last_runs::{self, LastRun};
@@ -34,6 +37,11 @@ use super::request::REPEATED_SNAPSHOT_INTERVAL;
 pub const GIVE_UP: Duration = Duration::from_secs(24 * 60 * 60);
 /// Snapshots that follow each other sooner are never delayed.
 const MIN_ROUTINE_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The least time between two snapshots that are meant to cure the same failure, or the same kind of damage.
+const CURE_INTERVAL: Duration = Duration::from_secs(24 * 60 * 60);
+/// The same before the end of a period that needs an exact time.
+const MIN_INTERVAL_AT_PERIOD_END: Duration = Duration::from_secs(10 * 60);
 
 /// A snapshot that an archive needs.
 pub struct DueSnapshot {
@@ -77,7 +85,7 @@ pub async fn find_due(
     let archive = request.keys.open(archive);
     archive_identity::check_presence(&archive).await?;
     lineage::check_cluster(cluster, &archive).await?;
-    let timeline = Timeline::open(archive.clone(), Env::default()).await?;
+    let timeline = Timeline::open_probing(archive.clone(), Env::default()).await?;
     let (gc, now) = (cluster.pd.gc_safe_point().await?, cluster.now().await?);
     let known = backup::begun(cluster, &archive.uri()).await?;
     // One whose moment GC has passed can never be finished, and one that PD does not know was begun by others.
@@ -129,7 +137,12 @@ pub async fn is_needed(
     age: Option<Duration>,
 ) -> Result<bool, Failure> {
     let inventory = timeline.inventory(None).await?;
-    if has_lost_seal_or_meta(timeline, &inventory.facts).await? {
+    if age.is_some() && awaits_cure(&inventory, now) {
+        return Ok(false);
+    }
+    if has_lost_seal_or_meta(timeline, &inventory.facts).await?
+        || fails_test_restore(timeline, &inventory.facts)
+    {
         return Ok(true);
     }
 
@@ -158,6 +171,38 @@ pub async fn is_needed(
     Ok(newest.is_none_or(|newest| newest >= max_age))
 }
 
+/// Whether the newest snapshots were all found damaged, and the last one is too recent for another attempt. The wait doubles with
+/// each of them, so that a faulty storage does not have the cluster read without a pause.
+fn awaits_cure(inventory: &Inventory, now: Ts) -> bool {
+    let of_cluster = inventory
+        .snapshots
+        .iter()
+        .filter(|it| it.derivation.is_none());
+    let damaged: Vec<_> = of_cluster
+        .rev()
+        .take_while(|it| it.damage().is_some())
+        .collect();
+    let Some(doublings) = damaged.len().checked_sub(2) else {
+        return false;
+    };
+    let wait = REPEATED_SNAPSHOT_INTERVAL * (1 << doublings.min(5));
+    time::lag(now, damaged[0].at) < wait.min(CURE_INTERVAL)
+}
+
+/// The backstop: whether the latest state has failed its test restore for a reason that the verdict does not know. If the last snapshot
+/// has not cured that, the next one waits.
+fn fails_test_restore(timeline: &Timeline, facts: &Facts) -> bool {
+    let Some(run) = timeline.archive().catalog().evidence.failed_restore() else {
+        return false;
+    };
+    let newest = facts.snapshots.last().map_or(Ts::ZERO, |it| it.based_on);
+    let has_tried = run.failing_since < Some(newest.get());
+    facts.needs_snapshot().is_none()
+        && newest <= run.moment
+        && Some(run.moment) <= facts.log_end
+        && (!has_tried || time::lag(run.at, newest) >= CURE_INTERVAL)
+}
+
 /// Returns how old the newest snapshot may be if snapshots follow the need. That is between `min` and `max`, except after damage.
 pub async fn age_by_need(
     timeline: &Timeline,
@@ -178,54 +223,60 @@ pub async fn age_by_need(
     if damaged.any(|it| it.at > newest || intact.len() < 2) {
         return Ok(min.min(REPEATED_SNAPSHOT_INTERVAL));
     }
+    let catalog = timeline.archive().catalog();
+    // A long-term state needs an exact time near the end of its period.
+    if inventory.facts.needs_snapshot().is_some()
+        && let Some(left) = time_to_period_end(catalog, now)
+    {
+        return Ok(left.max(MIN_INTERVAL_AT_PERIOD_END).min(min));
+    }
     if !(min..max).contains(&time::lag(now, newest)) {
         return Ok(max);
     }
 
-    let catalog = timeline.archive().catalog();
     // Only the next audit shows whether the log keeps losing changes.
-    let has_differed = catalog.audit.differed > Some(catalog.audit.confirmed.get());
-    // A long-term state needs an exact time near the end of its period.
-    let needs_exact_time = catalog
-        .long_term
-        .as_ref()
-        .is_some_and(|states| states.counts != [0; 3])
-        && inventory.facts.needs_snapshot().is_some();
-    let is_needed = has_differed
-        || needs_exact_time
+    let is_needed = catalog.evidence.has_differed()
         || Growth::read(timeline.storage())
             .await?
             .exceeds(GROWTH_PERCENT, MIN_CHANGES);
     Ok(if is_needed { min } else { max })
 }
 
+/// Returns the time until the next period ends that gets a long-term state.
+fn time_to_period_end(catalog: &Catalog, now: Ts) -> Option<Duration> {
+    let states = catalog.long_term.as_ref()?;
+    let zone = TimeZone::get(&states.timezone).unwrap_or(TimeZone::UTC);
+    let units = Unit::ALL.into_iter().zip(states.counts);
+    let periods = units
+        .filter_map(|(unit, count)| Period::containing(unit, now, &zone).filter(|_| count > 0));
+    periods.map(|period| time::lag(period.end, now)).min()
+}
+
 /// Whether the log since the newest snapshot has lost a seal, or probably a meta. Every later restore would be unproven.
 async fn has_lost_seal_or_meta(timeline: &Timeline, facts: &Facts) -> Result<bool, Failure> {
     let newest = facts.snapshots.last();
     let since = newest.map_or(facts.log_start, |origin| origin.at);
-    Ok(seals::is_lost_after(timeline.archive(), since).await?
-        || Box::pin(has_lost_meta(timeline, facts)).await?)
+    Ok(seals::is_lost_after(timeline.archive(), since).await? || has_lost_meta(timeline, facts))
 }
 
 /// Whether the last verification has reported a lost meta, and no snapshot is later than the verified time.
-async fn has_lost_meta(timeline: &Timeline, facts: &Facts) -> Result<bool, Failure> {
-    if !has_unsupervised_period(timeline.archive()) {
-        return Ok(false);
-    }
+fn has_lost_meta(timeline: &Timeline, facts: &Facts) -> bool {
     let is_open = |run: &LastRun| {
         let at = run.moment.ts();
         // A time beyond the log comes from a damaged result, and no snapshot might ever be later.
         Some(at) <= facts.log_end && facts.snapshots.iter().all(|origin| origin.at <= at)
     };
-    let runs = last_runs::read(timeline.storage()).await?;
-    Ok(runs.iter().any(|run| run.is_lost_meta() && is_open(run)))
+    let runs = last_runs::of(timeline.archive().catalog());
+    runs.iter().any(|run| run.is_lost_meta() && is_open(run))
 }
 
-/// Whether the verdict, a lost seal or a lost meta asks for a snapshot, in an archive that gets one without a schedule.
+/// Whether the verdict, a failed test restore, a lost seal or a lost meta asks for a snapshot, in an archive that gets one without a schedule.
 pub async fn needs_replacement(timeline: &Timeline) -> Result<bool, Failure> {
     let inventory = timeline.inventory(None).await?;
     let facts = &inventory.facts;
-    let is_due = facts.needs_snapshot().is_some() || has_lost_seal_or_meta(timeline, facts).await?;
+    let is_due = facts.needs_snapshot().is_some()
+        || fails_test_restore(timeline, facts)
+        || has_lost_seal_or_meta(timeline, facts).await?;
     Ok(is_due
         && match inventory.snapshots.last() {
             // Another one of the same keys would be useless too.
@@ -300,7 +351,7 @@ async fn published(
     };
     // A clone has the same ID, and must not report the snapshot of the original as its own.
     lineage::check_cluster(cluster, archive).await?;
-    let timeline = Timeline::open(archive.clone(), Env::default()).await?;
+    let timeline = Timeline::open_probing(archive.clone(), Env::default()).await?;
     let inventory = timeline.inventory(None).await?;
     let is_usable = inventory.usable().any(|snapshot| snapshot.at == at);
     Ok((is_usable && meta.cluster_id == cluster.pd.cluster_id()).then_some(meta))

@@ -305,8 +305,10 @@ fn sharing_files(archive: &Archive, folder: &str) -> Vec<String> {
 /// Records damage, so that restores avoid the snapshot and `serve` replaces it. What a truncation has deleted is not damage.
 async fn report(timeline: &Timeline, watch: &Watch, error: RestoreError) -> Failure {
     let failure = watch.explain(restore_failure(&error, false, 0)).await;
-    if let (RestoreError::Damage(damage), Code::ArchiveDamaged) = (&error, failure.code) {
-        timeline.record_snapshot_damage(damage).await;
+    match &error {
+        RestoreError::Damage(damage) => timeline.report_failure(damage, &failure).await,
+        RestoreError::Storage(error) => drop(timeline.report_if_unreadable(error).await),
+        _ => {}
     }
     failure
 }

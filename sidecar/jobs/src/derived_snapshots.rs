@@ -9,6 +9,7 @@ use pitr_reader::LogSource;
 use pitr_snapshots::derived_snapshot;
 use pitr_snapshots::derived_snapshot::growth::Growth;
 
+use crate::host::on_timeline;
 use crate::{CHECK_INTERVAL, Host, Job, Load};
 
 /// A check is worth its requests only after some flushes.
@@ -48,9 +49,10 @@ impl<H: Host> Job<H> for DerivedSnapshots {
             return Ok(());
         }
         let name = host.task_name().to_owned();
-        let making = host.execute(Load::Data, async move |workspace| {
-            let source = LogSource::whole(workspace.timeline(storage).await?);
-            let made = derived_snapshot::make(source, workspace.temp_dir, Arc::default()).await?;
+        let making = on_timeline(host, Load::Data, async move |timeline| {
+            let temp_dir = timeline.temp_dir.clone().unwrap_or_default();
+            let made = derived_snapshot::make(LogSource::whole(timeline), temp_dir, Arc::default())
+                .await?;
             tracing::info!(
                 task = name,
                 at = %made.at,

@@ -6,6 +6,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use pitr_archive::Env;
 use pitr_archive::sorted::SortedReport;
+use pitr_catalog::unreadable::ReadProbe;
 use pitr_catalog::{Timeline, catalog};
 use pitr_encryption::Keys;
 use pitr_env::SystemClock;
@@ -105,8 +106,8 @@ pub trait Host: SourceCluster {
         key_parts::MIN_BYTES
     }
 
-    /// Returns whether the last attempt at a snapshot or at an audit has failed.
-    fn do_snapshots_or_audits_fail(&self) -> bool {
+    /// Returns whether the last attempt at a snapshot or at a check has failed.
+    fn do_snapshots_or_checks_fail(&self) -> bool {
         false
     }
 
@@ -152,9 +153,9 @@ impl Workspace {
     }
 }
 
-/// Runs work on the timeline of the task's archive.
+/// Runs work on the timeline of the task's archive. An unreadable object counts as damaged, and is recorded.
 pub(crate) async fn on_timeline<T, W>(
-    host: &impl Host,
+    host: &(impl Host + ?Sized),
     load: Load,
     work: impl FnOnce(Timeline) -> W + Send + 'static,
 ) -> Result<T, Failure>
@@ -163,8 +164,25 @@ where
     W: Future<Output = Result<T, Failure>> + 'static,
 {
     let storage = host.open_archive()?;
+    let now = host.now().await?;
     host.execute(load, async move |workspace| {
-        Box::pin(work(workspace.timeline(storage).await?)).await
+        let probe = ReadProbe::new(storage.clone(), &workspace.env);
+        // A helper may lack access that the owner of the job has, so it fails and leaves the part to that.
+        let storage = if matches!(load, Load::Help) {
+            storage
+        } else {
+            probe.clone()
+        };
+        let mut timeline = workspace.timeline(storage).await?;
+        timeline.job_time = Some(now);
+
+        let result = Box::pin(work(timeline.clone())).await;
+        let mut unreadable = probe.found();
+        unreadable.retain(|it| !timeline.archive().catalog().is_damaged(&it.object));
+        if !unreadable.is_empty() {
+            Box::pin(timeline.report_damage(&unreadable)).await?;
+        }
+        result
     })
     .await
 }

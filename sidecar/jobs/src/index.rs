@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use pitr_archive::{Env, meta_index};
 use pitr_catalog::catalog;
+use pitr_catalog::unreadable::ReadProbe;
 use pitr_failure::Failure;
 use pitr_format::object_name::CHECKPOINT_DIR;
 use pitr_recovery_window::archive_cost::measure_daily;
@@ -65,6 +66,7 @@ impl<H: Host> Job<H> for Index {
         let (name, ranges) = (host.task_name().to_owned(), host.ranges().to_vec());
         let interval = self.interval();
         let working = host.execute(Load::Metadata, async move |workspace| {
+            let storage: SharedStorage = ReadProbe::new(storage, &workspace.env);
             if measures
                 && let Err(error) = meta_index::add_key_sections(&storage, &workspace.env).await
             {

@@ -44,13 +44,12 @@ pub(crate) async fn review(
     is_by_need: bool,
 ) -> Result<Review, Failure> {
     let known = catalog.upkeep.index_builds_until;
-    // A standby gets ingested keys only from a snapshot.
-    if !is_by_need
-        || catalog
-            .holds
-            .iter()
-            .any(|pin| pin.name.starts_with(STANDBY_PIN_PREFIX))
-    {
+    // A standby gets ingested keys only from a snapshot. One that follows a copy has its pin there.
+    let has_standby = catalog
+        .holds
+        .iter()
+        .any(|pin| pin.name.starts_with(STANDBY_PIN_PREFIX));
+    if !is_by_need || has_standby || !catalog.promises.copies.is_empty() {
         return record(host, known, Ts::ZERO)
             .await
             .map(|()| Review::Done(Ts::MAX));

@@ -11,8 +11,10 @@ use pitr_archive::sorted::{SortRequest, SortedReport, StoreMetas, remove_useless
 use pitr_archive::{Archive, Damage};
 use pitr_catalog::Timeline;
 use pitr_catalog::meanwhile::Watch;
+use pitr_catalog::unreadable::ReadProbe;
 use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
+use pitr_notation::time;
 use pitr_storage::SharedStorage;
 use pitr_tasks::log::compact::{self, Backlog};
 use pitr_tikv::Source;
@@ -161,6 +163,7 @@ impl LogSorting {
         workspace: Workspace,
         backlog: Option<Backlog>,
     ) -> Result<Option<(SortedReport, Backlog)>, Failure> {
+        let storage = ReadProbe::new(storage, &workspace.env);
         let own = &self.flushes.own;
         let archive = match own {
             Some(own) => Archive::open_for_store(storage, workspace.env, own.store_id()).await?,
@@ -210,21 +213,22 @@ async fn record_losses(task: &str, archive: Archive, lost: Vec<Damage>) -> Resul
     // The sorter of a store has read only its own checkpoint.
     let archive = Archive::open(archive.storage().clone(), archive.env().clone()).await?;
     let watch = Watch::of(&archive).await?;
-    let timeline = Timeline::of(archive).await?;
+    let mut timeline = Timeline::of(archive).await?;
+    timeline.job_time = Some(time::local_now());
 
     let mut outcome = Ok(());
     for damage in lost {
         // Nothing is recorded if a truncation explains the loss.
         let found = Failure::from_error(Code::ArchiveDamaged, &damage);
         let failure = watch.explain(found).await;
-        let is_recorded = timeline.record_log_damage(&damage, &failure).await;
         tracing::warn!(
             task,
             reason = failure.one_line(),
             "a part of the log stays unsorted"
         );
 
-        if !is_recorded && failure.code == Code::ArchiveDamaged {
+        if failure.code == Code::ArchiveDamaged && timeline.report_damage(&[damage]).await.is_err()
+        {
             outcome = Err(failure
                 .effect("the loss could not be recorded, so `status` may offer times that cannot be restored")
                 .action("check that this process can write the catalog of the archive"));

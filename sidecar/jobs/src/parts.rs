@@ -12,6 +12,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, to_value};
 
+use crate::host::on_timeline;
 use crate::{Host, Load};
 
 /// Work that needs only the archive and the cluster, and may be repeated.
@@ -48,13 +49,10 @@ impl Part {
         load: Load,
         listings: ListingCache,
     ) -> Result<Answer, Failure> {
-        let (storage, cluster, began) = (
-            host.open_archive()?,
-            host.cluster(),
-            host.now().await?.get(),
-        );
-        let working = host.execute(load, async move |workspace| {
-            let (mut timeline, dir) = (workspace.timeline(storage).await?, &workspace.temp_dir);
+        let cluster = host.cluster();
+        let began = host.now().await?.get();
+        let working = on_timeline(host, load, async move |mut timeline| {
+            let dir = &timeline.temp_dir.clone().unwrap_or_default();
             timeline.listing_cache = Some(listings);
             let value = match &self {
                 Part::Summarize(folder, keys) => {

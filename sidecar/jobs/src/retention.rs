@@ -15,12 +15,15 @@ use pitr_retention::period::{Expired, Expiry};
 use pitr_retention::{Safeguards, require_intact};
 use pitr_storage::SharedStorage;
 
+use crate::check::read_snapshot;
 use crate::host::{on_timeline, read_catalog};
-use crate::read_back::read_snapshot;
-use crate::{Host, Job, Load, Routine};
+use crate::promises;
+use crate::{Host, Job, Load, Routine, backoff};
 
 pub(crate) const NAME: &str = "retention";
 const MAX_INTERVAL: Duration = Duration::from_secs(3600);
+/// How soon the job notices the decision for which it waits.
+const DECISION_INTERVAL: Duration = Duration::from_secs(60);
 /// Runs per retention period, at least: two for each snapshot that is taken by default.
 const RUNS_PER_PERIOD: u32 = 14;
 /// A resumed job may have results of any age. Those that are older than this do not prove that a snapshot is intact.
@@ -34,6 +37,9 @@ pub struct RetentionJob {
     protects_logs_of_br: bool,
     policy: PolicyChange,
     routine: Routine,
+    owner: String,
+    /// The last run has failed for want of a command.
+    awaits_user: bool,
     /// Everything before this snapshot is deleted, so there is nothing to plan until the next one is old enough.
     deleted_before: Option<Ts>,
 }
@@ -49,6 +55,8 @@ impl RetentionJob {
             protects_logs_of_br: false,
             policy: PolicyChange::default(),
             routine: Routine::default(),
+            owner: String::new(),
+            awaits_user: false,
             deleted_before: None,
         }
     }
@@ -57,6 +65,12 @@ impl RetentionJob {
     #[must_use]
     pub fn with_routine(self, routine: Routine) -> Self {
         RetentionJob { routine, ..self }
+    }
+
+    /// Names the process whose settings ask for the period. Only that one may shorten it, and only to free a full storage.
+    #[must_use]
+    pub fn with_owner(self, owner: String) -> Self {
+        RetentionJob { owner, ..self }
     }
 
     async fn expire(&self, host: &impl Host, expiry: Expiry) -> Result<Expired, Failure> {
@@ -102,6 +116,14 @@ impl<H: Host> Job<H> for RetentionJob {
         self.pause
     }
 
+    fn pause_after_failures(&self, failures: u32) -> Duration {
+        if self.awaits_user {
+            self.pause.min(DECISION_INTERVAL)
+        } else {
+            backoff(self.pause, failures)
+        }
+    }
+
     async fn run(&mut self, host: &H) -> Result<(), Failure> {
         let storage = host.open_archive()?;
         // Unlike the claim, this is there from the start of the log.
@@ -127,13 +149,20 @@ impl<H: Host> Job<H> for RetentionJob {
         require_deletions(&storage).await?;
 
         let (catalog, now) = (read_catalog(host).await?, host.now().await?);
+        let promised = promises::store_period(host, &catalog, self.period, &self.owner).await;
+        let allowed = promised.and(promises::require_no_lost_pins(&catalog, &storage.uri()));
+        self.awaits_user = allowed
+            .as_ref()
+            .is_err_and(|it| it.code == Code::RetentionAwaitsDecision);
+        allowed?;
+
         let is_by_need = self.routine.by_need;
         let audited = is_by_need.then(|| audited_snapshots(&catalog, now));
         let known_checkpoint = host.checkpoint().await?;
         let is_log_running = known_checkpoint.is_some_and(|at| time::lag(now, at) < MAX_INTERVAL);
         // On a full storage, the snapshot or the audit for which expired data waits needs the space of that data. Stores report this in
         // many ways, so the error is not examined.
-        let can_wait = is_log_running || !host.do_snapshots_or_audits_fail();
+        let can_wait = is_log_running || !host.do_snapshots_or_checks_fail();
         let mut expiry = Expiry {
             period: self.period,
             known_checkpoint,
@@ -141,6 +170,7 @@ impl<H: Host> Job<H> for RetentionJob {
             safeguards: Safeguards {
                 two_snapshots: is_by_need && can_wait,
                 pending_audit: self.routine.audits && can_wait,
+                failed_restore: self.routine.cadence().reads_back && can_wait,
             },
             intact: Some(audited.unwrap_or_default()),
         };
@@ -172,7 +202,7 @@ async fn refuse_log_of_br(storage: &SharedStorage) -> Result<(), Failure> {
         return Ok(());
     }
     let what = "BR began this log, and `--retention` could delete what its full backups need";
-    Err(Failure::new(Code::FullBackupsUnknown, what)
+    Err(Failure::new(Code::RetentionAwaitsDecision, what)
         .at(storage.uri())
         .effect("nothing is deleted, and the log continues")
         .action("restart `serve` with `--br-backups URL`, the location of the full backups, or with `--br-backups none` if you do not restore with BR"))
@@ -194,7 +224,7 @@ fn require_recent(age: Duration, folder: &str) -> Result<(), Failure> {
 
 /// Returns the folders of the snapshots that an audit has found intact, and how long ago that ended.
 fn audited_snapshots(catalog: &Catalog, now: Ts) -> Vec<(String, Duration)> {
-    let readings = catalog.upkeep.snapshots.iter();
+    let readings = catalog.evidence.snapshots.iter();
     readings
         .filter(|(_, read)| read.audited <= now && time::lag(now, read.began) < MAX_READ_AGE)
         .map(|(folder, read)| (folder.clone(), time::lag(now, read.audited)))
@@ -203,7 +233,7 @@ fn audited_snapshots(catalog: &Catalog, now: Ts) -> Vec<(String, Duration)> {
 
 #[cfg(test)]
 mod tests {
-    use pitr_format::catalog::upkeep::Reading;
+    use pitr_format::catalog::evidence::Reading;
 
     use super::*;
 
@@ -224,7 +254,7 @@ mod tests {
             [("recent", 53, 99), ("resumed", 52, 99), ("future", 99, 101)]
         {
             let (began, audited) = (hour(began), hour(audited));
-            let readings = &mut catalog.upkeep.snapshots;
+            let readings = &mut catalog.evidence.snapshots;
             readings.insert(folder.to_owned(), Reading { began, audited });
         }
 

@@ -5,10 +5,10 @@
 use std::time::Duration;
 
 use jiff::Timestamp;
-use pitr_archive::inventory::LastCheck;
 use pitr_catalog::Timeline;
 use pitr_failure::Failure;
 use pitr_format::Ts;
+use pitr_format::catalog::evidence::Listing;
 use pitr_format::catalog::upkeep::Cadence;
 use pitr_format::catalog::{Catalog, DamagedObject};
 use pitr_format::finding::Finding;
@@ -25,6 +25,10 @@ const FIRST_CHECK_DELAY: Duration = Duration::from_secs(1);
 const BYPASS_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 /// How often the need is checked within the shortest interval. Each check lists the log since the newest snapshot.
 const NEED_CHECKS_PER_INTERVAL: u32 = 24;
+/// A log that lags by this much has stopped.
+const STALLED_LAG: Duration = Duration::from_secs(15 * 60);
+/// How long after a truncation a routine snapshot waits for such a log.
+const CATCH_UP_TIME: Duration = Duration::from_secs(30 * 60);
 
 /// When snapshots are taken. With neither, only in place of one that became useless.
 #[derive(Clone, Debug)]
@@ -80,6 +84,8 @@ pub struct Snapshots {
     is_protected: bool,
     /// What was recorded when the verdict was last asked.
     known_losses: RecordedLosses,
+    /// The start of the log, and when this process has seen it change.
+    truncation: Option<(Ts, Ts)>,
 }
 
 /// The losses and doubts that readers and checks have recorded. Reading them takes far fewer requests than the verdict.
@@ -90,18 +96,20 @@ struct RecordedLosses {
     /// The end of the newest interval that has no seal.
     unsealed_until: Option<Ts>,
     findings: Vec<Finding>,
+    /// The point in time of a failed test restore of the latest state.
+    failed_restore: Option<Ts>,
 }
 
 impl RecordedLosses {
-    async fn read(host: &impl Host, catalog: &Catalog) -> Result<Self, Failure> {
-        let storage = host.open_archive()?;
-        let check = LastCheck::read(&storage).await?.unwrap_or_default();
-        Ok(RecordedLosses {
+    fn of(catalog: &Catalog) -> Self {
+        let evidence = &catalog.evidence;
+        RecordedLosses {
             damage: catalog.damage.clone(),
-            missing: check.missing(),
+            missing: evidence.listing.iter().flat_map(Listing::missing).collect(),
             findings: catalog.findings().to_vec(),
             unsealed_until: catalog.seals.uncounted.iter().map(|times| times.to).max(),
-        })
+            failed_restore: evidence.failed_restore().map(|run| run.moment),
+        }
     }
 }
 
@@ -123,6 +131,7 @@ impl Snapshots {
             failures: 0,
             is_protected,
             known_losses: RecordedLosses::default(),
+            truncation: None,
         }
     }
 
@@ -150,7 +159,7 @@ impl Snapshots {
         }
 
         let checking = async {
-            let timeline = Timeline::open(host.open_archive()?, Default::default()).await?;
+            let timeline = Timeline::open_probing(host.open_archive()?, Default::default()).await?;
             due::age_by_need(&timeline, now, [min, max]).await
         };
         match checking.await {
@@ -205,12 +214,16 @@ impl Snapshots {
             return Ok(None);
         }
 
-        let has_new_losses = self.has_new_losses(host, &catalog).await;
+        let losses = RecordedLosses::of(&catalog);
+        let has_new_losses = losses != self.known_losses;
         if has_new_losses {
+            self.known_losses = losses;
             self.need_checked = Ts::ZERO;
         }
         let mut regular = None;
-        if is_due || (has_new_losses && is_by_need) {
+        if (is_due || (has_new_losses && is_by_need))
+            && !self.leaves_room_to_log(host, &catalog, pd_now).await?
+        {
             let times = SnapshotTimes {
                 interval: self.current_interval(host, &catalog, pd_now).await,
                 ..self.times.clone()
@@ -224,15 +237,27 @@ impl Snapshots {
         Ok(requested.into_iter().chain(regular).min())
     }
 
-    /// Whether a loss was recorded since the last run. An archive that cannot be read is reported by the check of the age.
-    async fn has_new_losses(&mut self, host: &impl Host, catalog: &Catalog) -> bool {
-        match RecordedLosses::read(host, catalog).await {
-            Ok(losses) if losses != self.known_losses => {
-                self.known_losses = losses;
-                true
-            }
-            _ => false,
+    /// Whether a routine snapshot has to wait. If the log stands and was just truncated, the storage was probably full, and the snapshot
+    /// would take the space that was freed for the log.
+    async fn leaves_room_to_log(
+        &mut self,
+        host: &impl Host,
+        catalog: &Catalog,
+        now: Ts,
+    ) -> Result<bool, Failure> {
+        let (known, noticed) = self
+            .truncation
+            .get_or_insert((catalog.truncated_to, Ts::ZERO));
+        if *known != catalog.truncated_to {
+            (*known, *noticed) = (catalog.truncated_to, now);
         }
+        if time::lag(now, *noticed) >= CATCH_UP_TIME {
+            return Ok(false);
+        }
+        let checkpoint = host.checkpoint().await?;
+        Ok(checkpoint.is_some_and(|at| {
+            at < *noticed && (self.failures > 0 || time::lag(now, at) >= STALLED_LAG)
+        }))
     }
 
     /// Whether this run checks the age of the newest snapshot.
@@ -308,7 +333,7 @@ async fn requested_age(host: &impl Host, is_due: bool, review: Review) -> Option
             return Ok(None);
         }
         host.end_aborted_restores(&archive).await?;
-        let timeline = Timeline::open(archive, Default::default()).await?;
+        let timeline = Timeline::open_probing(archive, Default::default()).await?;
         Ok::<_, Failure>(
             due::needs_replacement(&timeline)
                 .await?

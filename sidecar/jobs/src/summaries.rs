@@ -69,10 +69,10 @@ impl<H: Host> Job<H> for Summaries {
 
         // This reads a small snapshot, and whatever the parts have left out.
         let (mut summarizer, step_bytes) = (self.summarizer.clone(), self.step_bytes);
-        let step = host.execute(Load::Data, async move |workspace| {
-            let timeline = workspace.timeline(storage).await?;
+        let step = on_timeline(host, Load::Data, async move |timeline| {
+            let temp_dir = timeline.temp_dir.clone().unwrap_or_default();
             summarizer
-                .step(&timeline, pending, step_bytes, &workspace.temp_dir)
+                .step(&timeline, pending, step_bytes, &temp_dir)
                 .await?;
             Ok(summarizer)
         });

@@ -8,6 +8,7 @@ use pitr_archive::Env;
 use pitr_archive::open::{ArchiveInfo, MetaWalk, flushed_since};
 use pitr_archive::plan::Slice;
 use pitr_archive::sorted::pace::Limits;
+use pitr_catalog::unreadable::ReadProbe;
 use pitr_failure::Failure;
 use pitr_format::Ts;
 use pitr_format::key::decode_prefix;
@@ -99,6 +100,7 @@ impl<H: Host> Job<H> for VolumeSorting {
         let (storage, changes, rule) = (host.open_archive()?, self.changes.clone(), self.rule);
         self.changes = host
             .execute(Load::Metadata, async move |workspace| {
+                let storage = ReadProbe::new(storage, &workspace.env);
                 changes.count_new(storage, workspace.env, rule).await
             })
             .await?;

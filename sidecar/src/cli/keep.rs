@@ -10,6 +10,7 @@ use pitr_catalog::{Timeline, When, rounded};
 use pitr_daemon::storage;
 use pitr_failure::{Code, Exit, Failure, advice, command};
 use pitr_format::Ts;
+use pitr_format::catalog::Catalog;
 use pitr_notation::time;
 use pitr_reader::resolve;
 use pitr_recovery_window::pinning;
@@ -85,7 +86,7 @@ Nothing is deleted until the next truncation.";
 pub struct ReleaseArgs {
     #[command(flatten)]
     storage: StorageArgs,
-    /// Name of the pin or the long-term state.
+    /// Name of the pin or the long-term state, or the URL of a second copy that is no longer maintained.
     name: String,
     #[command(flatten)]
     output: OutputArgs,
@@ -263,7 +264,15 @@ fn expiry(text: Option<&str>, now: Ts) -> Result<Option<Ts>, Failure> {
 pub async fn release(args: ReleaseArgs) -> Outcome {
     let archive = Archive::open(args.storage.storage.open_existing()?, Env::default()).await?;
     // A pin comes first, as in `--at`.
-    match holds::release(&archive, &args.name).await {
+    let released = if archive.catalog().promises.copies.contains_key(&args.name) {
+        let remove = |catalog: &mut Catalog| drop(catalog.promises.copies.remove(&args.name));
+        pitr_catalog::catalog::record(&archive, remove)
+            .await
+            .map(drop)
+    } else {
+        holds::release(&archive, &args.name).await
+    };
+    match released {
         Err(failure) if failure.code == Code::ObjectNotFound => {
             if !states::release(&archive, &args.name).await? {
                 return Err(failure.action(advice![

@@ -11,7 +11,7 @@ use pitr_failure::{Exit, Failure};
 use pitr_notation::time::{self, local_now};
 use pitr_reader::checkpoint_or;
 use pitr_retention::long_term::{LongTermPlan, StateAction};
-use pitr_retention::{Keep, Retention, RetentionReport};
+use pitr_retention::{Keep, Retention, RetentionReport, stored_period};
 
 use super::args::{OutputArgs, StorageArgs, or_name_at, retention_point};
 use super::config::bad;
@@ -48,7 +48,8 @@ pub struct Args {
     keep_daily: Option<u16>,
     #[command(flatten)]
     policy: KeepArgs,
-    /// Confirm that `--keep-weekly`, `--keep-monthly` or `--keep-yearly` may lower the stored count, which deletes the older states.
+    /// Confirm that `--keep-weekly`, `--keep-monthly` or `--keep-yearly` may lower the stored count, which deletes the older states,
+    /// and that `--until` may lower the stored retention period.
     #[arg(long)]
     shorten_policy: bool,
     /// Delete the data, after verifying the snapshots that replace it. Without this flag, only print the plan.
@@ -103,7 +104,9 @@ pub async fn run(args: Args) -> Outcome {
     // Not from now: a log that was stopped would lose one more day each night.
     let end = timeline.info().log_max.unwrap_or_else(local_now);
     let since = until.map(|until| checkpoint_or(timeline.archive(), Some(&until), end));
-    let keep = match (since.transpose()?, args.keep_daily) {
+    let since = since.transpose()?;
+    let period = since.map(|since| time::lag(end, since));
+    let keep = match (since, args.keep_daily) {
         (Some(ts), Some(days)) => Keep::SinceAndDaily(ts, days.into()),
         (Some(ts), None) => Keep::Since(ts),
         (None, Some(days)) => Keep::Daily(days.into()),
@@ -118,6 +121,7 @@ pub async fn run(args: Args) -> Outcome {
         let stored = store::read(timeline.storage()).await?.policy;
         change = change.or_raising(&config.keep_policy(), &stored);
     }
+    let storage = timeline.storage().clone();
     let bar = progress::spinner("reading metadata");
     let planned = Retention::plan_with(timeline, keep, change).await;
     bar.finish_and_clear();
@@ -137,6 +141,12 @@ pub async fn run(args: Args) -> Outcome {
         }
         false => planned.report().clone(),
     };
+    if let Some(period) = period.filter(|_| args.yes && args.shorten_policy)
+        && stored_period::shorten(&catalog::open(&storage).await?, period).await?
+    {
+        let period = time::period(period.as_secs());
+        output::say(&format!("the stored retention period is now {period}"));
+    }
     args.output
         .show(&report, || text(&report, args.output.verbose))?;
     let has_changes = report.log_begins.is_some()

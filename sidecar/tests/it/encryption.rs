@@ -6,7 +6,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use pitr_format::Ts;
-use pitr_format::object_name::LAST_VERIFY_RESTORE;
+use pitr_format::catalog::evidence::Outcome;
 use pitr_format::sorted_part::SORTED_DIR;
 use pitr_proto::backup::Metadata;
 use pitr_proto::encryptionpb::file_encryption_info::Mode;
@@ -146,8 +146,10 @@ fn kinds_with_planted_values(flags: &[&str], key: &KeyFile) -> Vec<String> {
     let at = client.now();
     cluster.wait_checkpoint(at);
     wait_until("a restore is verified", || {
-        std::fs::read_to_string(archive.dir().join(LAST_VERIFY_RESTORE))
-            .is_ok_and(|text| text.contains("passed"))
+        archive
+            .evidence()
+            .restore
+            .is_some_and(|run| run.outcome == Outcome::Passed)
     });
     let bundle = key.dir.path().join("bundle.json").display().to_string();
     cluster

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use pitr_format::Ts;
-use pitr_format::object_name::{LAST_PROOF, LAST_VERIFY_RESTORE};
+use pitr_format::catalog::evidence::Outcome;
 use serde_json::Value;
 
 use crate::command::tikv_pitr;
@@ -113,12 +113,15 @@ fn in_thirty_days_the_archive_stops_growing_and_the_last_seven_can_always_be_res
     }
     calendar.cluster.wait_checkpoint(calendar.client.now());
     // Before the restores below, which record a result too.
-    for (object, result) in [(LAST_PROOF, "proven"), (LAST_VERIFY_RESTORE, "passed")] {
-        calendar.wait_for_job(&format!("a job has recorded {object}"), || {
-            std::fs::read_to_string(archive.dir().join(object))
-                .is_ok_and(|text| text.contains(result))
-        });
-    }
+    calendar.wait_for_job("a job has listed and restored the archive", || {
+        let evidence = archive.evidence();
+        evidence
+            .listing
+            .is_some_and(|listing| listing.outcome == "proven")
+            && evidence
+                .restore
+                .is_some_and(|run| run.outcome == Outcome::Passed)
+    });
     let start = calendar.client.now().earlier(7 * DAY_MS - HOUR_MS / 2);
     for day in 24..30 {
         // The hours of waiting may have moved a day out of the period.

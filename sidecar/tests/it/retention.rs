@@ -209,7 +209,7 @@ fn what_is_missing_while_an_archive_is_truncated_is_not_called_damage() {
     for ran in [verify(), restore()] {
         ran.fails_with(11, &["PITR1415", "truncated by process 1 at h"]);
     }
-    assert!(!archive.dir().join("tikv-pitr/last-proof.json").exists());
+    assert_eq!(archive.evidence().listing, None);
     remove(&lock);
     for ran in [verify(), restore()] {
         ran.fails_with(20, &["PITR1407"]);

@@ -43,7 +43,7 @@ fn changed_bytes_of_a_copy_are_found_and_replaced_within_a_week() {
         let storage = pitr_storage::open_url(&second.url()).unwrap();
         let clock = pitr_env::SystemClock::new();
         let updating = pitr_archive::catalog::update(storage.as_ref(), &clock, |catalog| {
-            catalog.upkeep.log_read_at = catalog.upkeep.log_read_at.earlier(7 * 24 * 3_600_000);
+            catalog.evidence.log_read_at = catalog.evidence.log_read_at.earlier(7 * 24 * 3_600_000);
         });
         let runtime = tokio::runtime::Runtime::new().unwrap();
         runtime.block_on(updating).unwrap();

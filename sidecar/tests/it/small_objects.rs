@@ -37,7 +37,7 @@ enum Outcome {
 const SNAPSHOT: &str = "bases/<ts>/";
 
 /// The objects. A folder stands for the last object in it.
-const OBJECTS: [(&str, Outcome); 23] = [
+const OBJECTS: [(&str, Outcome); 20] = [
     ("backupmeta", Outcome::Restored),
     ("backup.lock", Outcome::Ignored),
     ("v1_stream_trancate_safepoint.txt", Outcome::Restored),
@@ -49,9 +49,6 @@ const OBJECTS: [(&str, Outcome); 23] = [
     ("tikv-pitr/catalog/current", Outcome::Replaced(is_catalog)),
     ("tikv-pitr/catalog/generations/", Outcome::Ignored),
     (MARKER, Outcome::Replaced(|_| true)),
-    ("tikv-pitr/last-proof.json", Outcome::Ignored),
-    ("tikv-pitr/last-verify-restore.json", Outcome::Ignored),
-    ("tikv-pitr/last-verify-live.json", Outcome::Ignored),
     ("tikv-pitr/pinned.json", Outcome::Ignored),
     ("tikv-pitr/cost.json", Outcome::Ignored),
     ("tikv-pitr/raw-keys.json", Outcome::Ignored),
@@ -71,7 +68,7 @@ const OBJECTS_OF_COPY: [(&str, &str); 3] = [
 ];
 
 /// The objects of `STORED_FORMS.md` that are not in the table, and why.
-const EXCEPTIONS: [(&str, &str); 17] = [
+const EXCEPTIONS: [(&str, &str); 20] = [
     (
         "v1/global_checkpoint/0.ts",
         "only TiKV's own log has it: `an_interval_below_that_of_tikv_is_requested` harms it",
@@ -89,6 +86,9 @@ const EXCEPTIONS: [(&str, &str); 17] = [
     ("tikv-pitr/holds/<name>.json", SUPERSEDED),
     ("tikv-pitr/ingested/<ts>.json", SUPERSEDED),
     ("tikv-pitr/catalog-additions", SUPERSEDED),
+    ("tikv-pitr/last-proof.json", SUPERSEDED),
+    ("tikv-pitr/last-verify-restore.json", SUPERSEDED),
+    ("tikv-pitr/last-verify-live.json", SUPERSEDED),
     ("tikv-pitr/findings/<n>", SUPERSEDED),
     ("tikv-pitr/moved-out/", "nothing reads it"),
     (

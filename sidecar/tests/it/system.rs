@@ -11,6 +11,8 @@ use bytes::Bytes;
 use pitr_cluster::pd::{PdClient, PdOptions, Region};
 use pitr_cluster::stores::StoreChannels;
 use pitr_cluster::tls::{Security, TlsConfig};
+use pitr_format::catalog::evidence::Evidence;
+use pitr_format::catalog::{self, Catalog};
 use pitr_format::{EncodedKey, EncodedRange, Ts};
 use pitr_playground::{Playground, PlaygroundConfig};
 use pitr_proto::errorpb;
@@ -769,6 +771,12 @@ fn spawn(config: &PathBuf, args: &[&str], level: &str, log: Stdio) -> Child {
 pub struct Storage(TempDir);
 
 impl Storage {
+    /// What the checks have recorded in the catalog.
+    pub fn evidence(&self) -> Evidence {
+        let stored = std::fs::read(self.dir().join(catalog::CURRENT)).unwrap_or_default();
+        Catalog::decode(&stored).unwrap_or_default().evidence
+    }
+
     pub fn new() -> Self {
         Storage(tempfile::tempdir().unwrap())
     }

@@ -2,6 +2,7 @@
 a healthy cluster, in which every query finds its series and nothing fires."""
 
 import base64
+import hashlib
 import json
 import math
 import os
@@ -445,8 +446,11 @@ class Faults(Scraped):
         found = range(1, 64)
         self.place.tikv_pitr("verify", "data", "-s", f"local://{archives['damaged']}", ends=found)
         self.place.tikv_pitr("gaps", "-s", f"local://{archives['holed']}", ends=found)
-        proof = {"verb": "gaps", "at": client.now() - 2 * DAY * SECOND, "until": 0, "outcome": "proven"}
-        (archives["old"] / "tikv-pitr" / "last-proof.json").write_text(json.dumps(proof))
+        catalog = archives["old"] / "tikv-pitr" / "catalog" / "current"
+        header, _, stored = catalog.read_bytes()[: -hashlib.sha256().digest_size].partition(b"\n")
+        listing = {"verb": "gaps", "at": client.now() - 2 * DAY * SECOND, "until": 0, "outcome": "proven"}
+        changed = header + b"\n" + json.dumps(json.loads(stored) | {"evidence": {"listing": listing}}).encode()
+        catalog.write_bytes(changed + hashlib.sha256(changed).digest())
         self.fleet.start_sidecar(0)
         self.wait_for("unchecked")
         # The missing sidecar stays the first cause. Whether `serve` has already taken a snapshot decides how the damage is reported.

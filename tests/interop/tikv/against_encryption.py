@@ -85,8 +85,8 @@ class WrittenByTikv(WithKeys):
         self.write("newest")
         last = self.wait_logged("pitr", seconds=300)
         self.place.tikv_pitr("log", "compact", "-s", url, *keys)
-        verified = self.place.path("archive/tikv-pitr/last-verify-restore.json")
-        wait_until("serve has verified a restore", 120, lambda: verified.exists() and "passed" in verified.read_text())
+        catalog = self.place.path("archive/tikv-pitr/catalog/current")
+        wait_until("serve has verified a restore", 120, lambda: b'"outcome":"passed"' in catalog.read_bytes())
         self.place.tikv_pitr("verify", "data", "-s", url, *keys)
 
         def copied() -> int:

@@ -151,7 +151,7 @@ class Unattended(WithDeployment):
         def have_jobs_run() -> bool:
             it.let_time_pass(11)
             succeeded = {job["name"] for job in it.task().get("jobs", []) if (job["last_success"] or {}).get("tso", 0) > started}
-            return succeeded >= {"cluster_snapshots", "retention", "verification"}
+            return succeeded >= {"cluster_snapshots", "retention", "check"}
 
         it.wait("the jobs run", have_jobs_run)
 

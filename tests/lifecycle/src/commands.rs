@@ -15,13 +15,14 @@ use pitr_format::object_name::{ROOT_DIR, checkpoint_path};
 use pitr_format::sorted_part::SORTED_DIR;
 use pitr_format::{Ts, checkpoint_ts};
 use pitr_jobs::{
-    BrBackups, Completeness, DerivedSnapshots, Flushes, Index, LogSorting, RetentionJob, Summaries,
-    Verifications, VolumeSorting,
+    BrBackups, DerivedSnapshots, Flushes, Index, LogSorting, RetentionJob, Step as CheckStep,
+    Summaries, VolumeSorting,
 };
 use pitr_notation::time::lag;
 use pitr_proto::backup::BackupMeta;
 use pitr_reader::{Begin, LogSource};
 use pitr_recovery_window::pinning;
+use pitr_retention::stored_period;
 use pitr_retention::{Keep, Retention};
 use pitr_snapshots::derived_snapshot;
 use pitr_storage::SharedStorage;
@@ -31,6 +32,7 @@ use serde_json::{Value, json};
 
 use crate::answers::{Judged, require_cause};
 use crate::copy::LogState;
+use crate::jobs::check_job;
 use crate::oracle::{Base, Oracle, Quality, Selection};
 use crate::steps::{Command, Sealing, Step, Time};
 use crate::storage::{Kill, ModelStorage};
@@ -230,6 +232,7 @@ impl World {
                     *promised_from = Some(
                         self.give_up_before(self.checkpoint.earlier(period.as_millis() as u64)),
                     );
+                    stored_period::shorten(&catalog::open(&self.shared()).await?, period).await?;
                     self.host()
                         .run(RetentionJob::new(period, Duration::ZERO).with_br_backups(has_br))
                         .await?;
@@ -309,8 +312,12 @@ impl World {
                     // One group of files in each step.
                     self.host().run_until_idle(Summaries::new(1)).await?;
                 }
-                Command::GapsJob => self.host().run(Completeness::default()).await?,
-                Command::VerifyJob => self.host().run(Verifications::new(Duration::ZERO)).await?,
+                Command::GapsJob => self.host().run(check_job(&[CheckStep::Listing])).await?,
+                Command::VerifyJob => {
+                    self.host()
+                        .run(check_job(&[CheckStep::TestRestore]))
+                        .await?
+                }
             }
             Ok(())
         })
@@ -364,6 +371,7 @@ impl World {
         self.target.may_refuse = true;
         self.tikv.lose_count();
         let from = self.model.holds.values().copied().fold(time, Ts::min);
+        self.allow_failed_audits();
         self.model.states.before_truncation(&self.model.oracle);
         self.model.oracle.expire_before(from);
         from

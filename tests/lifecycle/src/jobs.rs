@@ -8,13 +8,14 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use pitr_archive::sorted::SortedReport;
+use pitr_archive::states::STATES_DIR;
 use pitr_catalog::{ListingCache, Timeline, catalog};
 use pitr_encryption::Keys;
 use pitr_failure::Failure;
 use pitr_format::Ts;
-use pitr_format::finding::Finding;
+use pitr_format::finding::{Finding, FindingKind};
 use pitr_jobs::{
-    Answer, Audit, Completeness, Host, Job, Load, Part, Snapshots, SourceCluster, Workspace,
+    Answer, Check, Host, Job, Load, Part, Routine, Snapshots, SourceCluster, Step, Workspace,
 };
 use pitr_notation::ranges::{self, RawRange};
 use pitr_recovery_window::ArchiveFacts;
@@ -27,10 +28,23 @@ use pitr_storage::SharedStorage;
 use pitr_tikv::cluster::Cluster;
 use tokio::task::{LocalSet, spawn_local};
 
-use crate::oracle::{Bypass, Quality};
+use crate::oracle::{Bypass, Interval, Quality};
 use crate::process::Process;
 use crate::world::{CLUSTER_ID, DAY_MS};
 use crate::{Invariant, Violation, World};
+
+/// Some steps of the check job, with a test restore that is always due.
+pub(crate) fn check_job(steps: &[Step]) -> Check {
+    let routine = Routine {
+        by_need: steps.contains(&Step::Keys),
+        verify_interval: Duration::from_nanos(1),
+        is_verify_default: true,
+        audits: true,
+        ..Routine::default()
+    };
+    let check = Check::new(routine, Duration::ZERO).unwrap();
+    check.with_steps(|step| steps.contains(&step))
+}
 
 /// The cluster and the process at one instant.
 pub(crate) struct ModelHost {
@@ -145,11 +159,12 @@ impl World {
     /// may date a lost transaction that a comparison with the cluster has found.
     pub(crate) async fn run_audit_job(&mut self) -> Result<(), Violation> {
         self.now_ms += 10 * 60_000;
-        // Two audits that differ in a row make the later log unproven. The laws in `agreement` check that, and the oracle does not know it.
+        // Two audits that differ in a row make the later log unproven.
         let bypasses = self.model.oracle.bypasses.iter();
-        let lost = bypasses.filter(|(bypass, _)| matches!(bypass, Bypass::LostTransaction(_)));
-        if lost.count() > 1 {
-            return Ok(());
+        let mut lost = bypasses.filter(|(bypass, _)| matches!(bypass, Bypass::LostTransaction(_)));
+        if let Some((_, second)) = lost.nth(1) {
+            let later = Interval::new(second.after, Ts::MAX);
+            self.model.oracle.unaudited.push(later);
         }
 
         let findings = async || {
@@ -158,7 +173,10 @@ impl World {
         };
         let auditing = async {
             let known = findings().await?;
-            if let Err(failure) = self.host().run(Audit::new(Duration::ZERO, false)).await
+            if let Err(failure) = self
+                .host()
+                .run(check_job(&[Step::Audit, Step::Comparison]))
+                .await
                 && !self.may_be_unconfirmed(&failure)
             {
                 return Err(failure);
@@ -170,12 +188,69 @@ impl World {
         };
 
         match auditing.await {
-            Ok(found) if found.iter().all(|finding| self.has_lost(finding)) => {
-                self.date_lost_transactions(&found);
+            Ok(found)
+                if found
+                    .iter()
+                    .all(|it| self.has_lost(it) || self.may_be_uncompared(it)) =>
+            {
+                let (uncompared, differences): (Vec<_>, Vec<_>) = found
+                    .into_iter()
+                    .partition(|it| it.kind == FindingKind::Uncompared);
+                let times = uncompared.iter().map(|it| Interval::new(it.from, it.to));
+                self.model.oracle.unaudited.extend(times);
+                self.date_lost_transactions(&differences);
                 Ok(())
             }
             Ok(found) => Invariant::NoFalseAlarm.violated(format!("the audit finds {found:?}")),
             Err(failure) => self.check_failure(&failure),
+        }
+    }
+
+    /// Damage prevents a comparison. So does another change that bypassed the log, because it may hide a deletion.
+    fn may_be_uncompared(&self, finding: &Finding) -> bool {
+        let oracle = &self.model.oracle;
+        let snapshot = oracle.bases.iter().find(|base| base.at == finding.to);
+        let audited = Interval::new(
+            finding.from,
+            snapshot.map_or(finding.to, |base| base.read_until),
+        );
+        finding.kind == FindingKind::Uncompared
+            && (self.was_harmed
+                || oracle
+                    .bypasses
+                    .iter()
+                    .any(|(_, times)| times.overlaps(audited)))
+    }
+
+    /// A truncation audits the log of the long-term states, with the same limits.
+    pub(crate) fn allow_failed_audits(&mut self) {
+        if !self
+            .storage
+            .contents()
+            .objects
+            .keys()
+            .any(|path| path.starts_with(STATES_DIR))
+        {
+            return;
+        }
+        let bases = self
+            .model
+            .oracle
+            .bases
+            .iter()
+            .filter(|base| !base.is_derived);
+        let times: Vec<_> = bases.map(|base| base.at).collect();
+        for pair in times.windows(2) {
+            if self.may_be_uncompared(&Finding::new(
+                FindingKind::Uncompared,
+                (pair[0], pair[1]),
+                "",
+            )) {
+                self.model
+                    .oracle
+                    .unaudited
+                    .push(Interval::new(pair[0], pair[1]));
+            }
         }
     }
 
@@ -220,11 +295,12 @@ impl World {
         intact.contents().repair();
         let earlier = ModelHost {
             archive: self.keys.open(intact),
+            now: Ts::compose(self.now_ms - 3_600_000, 0),
             ..self.host()
         };
 
         let checking = async {
-            let mut job = Completeness::default();
+            let mut job = check_job(&[Step::Listing]);
             earlier.run_again(&mut job).await?;
             self.host().run_again(&mut job).await?;
 
@@ -283,7 +359,7 @@ impl SourceCluster for ModelHost {
     }
 
     async fn ensure_snapshot(&self, max_age: Duration) -> Result<Option<SnapshotReport>, Failure> {
-        let timeline = Timeline::open(self.archive.clone(), self.process.env()).await?;
+        let timeline = Timeline::open_probing(self.archive.clone(), self.process.env()).await?;
         self.is_snapshot_requested.store(
             due::is_needed(&timeline, self.now, Some(max_age)).await?,
             Relaxed,

@@ -92,8 +92,12 @@ pub enum Invariant {
     JobsConverge,
     /// The catalog has every loss that no object shows: lost history and a blind detector at once, and a hidden commit after the next snapshot.
     LossesAreRecorded,
-    /// A flipped bit is recorded within a week, and in a new log file within a day.
+    /// A damaged or unreadable file is recorded within a week, and a new log file within a day.
     DamageIsFound,
+    /// Once any process has failed to restore the latest state, `status` shows a defect until that state can be restored.
+    SeenFailureIsReported,
+    /// `status` reports a check if and only if it is later than the manual promises, whatever has stopped the job.
+    LateCheckIsReported,
     /// After retention, the archive and its copy have exactly the long-term states that the calendar, the policy and the names require.
     StatesFollowCalendar,
 }

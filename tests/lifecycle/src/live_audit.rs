@@ -1,23 +1,22 @@
 //! The audit and the rotating check read the cluster if no snapshot has confirmed the log. A playground with the keys of the model is that cluster.
 
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::Duration;
 
 use pitr_catalog::catalog;
 use pitr_cluster::tls::Security;
 use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
-use pitr_format::catalog::upkeep::Round;
+use pitr_format::catalog::Catalog;
 use pitr_format::claim::{self, Claim};
 use pitr_format::key_version::KeyVersion;
-use pitr_jobs::{Audit, Rotation, Routine};
+use pitr_jobs::Step as CheckStep;
 use pitr_notation::time;
 use pitr_playground::{Playground, PlaygroundConfig};
 use pitr_tikv::cluster::Cluster;
 use tokio::task::spawn_blocking;
 
 use crate::copy::claim_of;
-use crate::jobs::ModelHost;
+use crate::jobs::{ModelHost, check_job};
 use crate::oracle::{Bypass, Quality};
 use crate::steps::{Sealing, Step};
 use crate::world::{CLUSTER_ID, DAY_MS};
@@ -63,7 +62,8 @@ impl World {
         let ended = if matches!(step, Step::RotationJob | Step::RotationOfHiddenCommit) {
             Box::pin(self.rotate_through_all_keys(&host)).await
         } else {
-            host.run_until_idle(Audit::new(Duration::ZERO, true)).await
+            host.run(check_job(&[CheckStep::Audit, CheckStep::Comparison]))
+                .await
         };
 
         // The clock of the playground has run in real time.
@@ -91,21 +91,16 @@ impl World {
 
     /// Runs the rotating check as after an outage of a whole round.
     async fn rotate_through_all_keys(&self, host: &ModelHost) -> Result<(), Failure> {
-        let round = Round {
-            began: self.checkpoint.earlier(5 * DAY_MS),
-            shares: 0,
-            next_key: Some(String::new()),
-        };
         let archive = catalog::open(&self.shared()).await?;
-        catalog::record(&archive, |catalog| catalog.upkeep.round = round.clone()).await?;
-
-        let routine = Routine {
-            by_need: true,
-            verify_interval: Duration::from_millis(DAY_MS),
-            is_verify_default: true,
-            ..Routine::default()
+        let forget = |catalog: &mut Catalog| {
+            catalog
+                .evidence
+                .keys
+                .update("", "", |check| check.restored = Ts::ZERO);
         };
-        host.run(Rotation::new(routine)).await
+        catalog::record(&archive, forget).await?;
+        host.run(check_job(&[CheckStep::Audit, CheckStep::Keys]))
+            .await
     }
 
     /// Whether the audit reports an unconfirmed log, and the log is old enough for that.

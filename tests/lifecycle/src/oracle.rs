@@ -112,6 +112,8 @@ pub(crate) struct Oracle {
     pub unsealed: Vec<Interval>,
     /// Where a range delete would not have been noticed, in ascending order.
     pub blind: Vec<Interval>,
+    /// Where an audit could not compare the log, or has found it wrong twice.
+    pub unaudited: Vec<Interval>,
     /// When the audit has last read the cluster.
     pub last_live_audit: Ts,
     /// The last checkpoint that was written.
@@ -279,7 +281,16 @@ impl Oracle {
 
     fn proof(&self, base: &Base, time: Ts, faults: &Faults) -> Quality {
         let mut unproven = self.unsealed.iter().chain(&faults.seals).chain(&self.blind);
-        if unproven.any(|times| times.overlaps(Interval::new(base.at, time))) {
+        // A derived snapshot inherits this doubt.
+        let after = if base.is_derived {
+            base.at.prev()
+        } else {
+            base.at
+        };
+        let mut unaudited = self.unaudited.iter();
+        if unproven.any(|times| times.overlaps(Interval::new(base.at, time)))
+            || unaudited.any(|times| times.overlaps(Interval::new(after, time)))
+        {
             Quality::Unproven
         } else {
             Quality::Exact

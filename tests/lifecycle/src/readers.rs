@@ -94,6 +94,7 @@ impl World {
                     .archive
                     .window()
                     .restorable();
+                let timeline = timeline.reopen().await?;
                 Ok([
                     of_gaps,
                     ArchiveFacts::read(&timeline).await?.window().restorable(),

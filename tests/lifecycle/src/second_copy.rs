@@ -10,9 +10,11 @@ use futures::future::LocalBoxFuture;
 use pitr_copy::{Copier, CopyReport, Options, Schedule, repair};
 use pitr_failure::Failure;
 use pitr_format::Ts;
+use pitr_format::catalog::{CATALOG_DIR, Catalog};
 use pitr_notation::time;
 use pitr_reader::Begin;
 use pitr_recovery_window::ArchiveFacts;
+use pitr_retention::stored_period;
 
 use crate::answers::{Answer, require_cause};
 use crate::model::Model;
@@ -90,7 +92,7 @@ impl World {
             self.ever_unsealed.extend(faults.seals);
             self.copy_history.older_heads.extend(faults.older_heads);
             let lost = copy.contents().harmed.clone();
-            let mut source_before = versions(&self.storage);
+            let mut source_before = protected_state(&self.storage);
             copy.contents().states = (pass == CopyPass::CutEverywhere).then(Vec::new);
             if let CopyPass::Killed(changes) | CopyPass::Overtaken(changes, _) = pass {
                 copy.contents().kill = Some(Kill::AfterChanges(changes));
@@ -109,14 +111,14 @@ impl World {
             };
             if let (CopyPass::Overtaken(_, command), None) = (pass, &ended) {
                 self.run_command(command).await?;
-                source_before = versions(&self.storage);
+                source_before = protected_state(&self.storage);
                 copy.revive();
                 ended = Some(copying.as_mut().await);
             }
             drop(copying);
             copy.contents().kill = None;
             self.end_lag();
-            if versions(&self.storage) != source_before {
+            if protected_state(&self.storage) != source_before {
                 return Invariant::CopyOnlyAdds.violated("it has changed the source".to_owned());
             }
             for path in lost.keys() {
@@ -178,8 +180,13 @@ impl World {
         self.copy_history.retained_from = self.copy_history.retained_from.max(from.min(end));
         // A TSO just before a millisecond must stay within the period.
         let period = time::lag(end, from.min(end)) + Duration::from_millis(1);
-        self.copier()
-            .apply_retention(period)
+        self.allow_failed_audits();
+        let truncating = async {
+            let timeline = self.timeline(copy.clone()).await?;
+            stored_period::shorten(timeline.archive(), period).await?;
+            self.copier().apply_retention(period).await
+        };
+        truncating
             .await
             .or_else(|failure| require_cause(&failure))?;
         // Unlike a pass, a truncation replaces its own small objects.
@@ -412,6 +419,7 @@ async fn first_report(copier: &Copier) -> Result<CopyReport, Failure> {
     let schedule = Schedule {
         interval: Duration::from_secs(3600),
         retention: None,
+        by_serve: true,
     };
     let report = async |pass| sender.send(pass).await.unwrap();
     tokio::select! {
@@ -420,11 +428,19 @@ async fn first_report(copier: &Copier) -> Result<CopyReport, Failure> {
     }
 }
 
-fn versions(storage: &ModelStorage) -> BTreeMap<String, u64> {
-    storage
-        .contents()
+/// What a copy must not change in its source: everything but its own entry in the catalog, and the damage that it finds.
+fn protected_state(storage: &ModelStorage) -> (BTreeMap<String, u64>, Option<Catalog>) {
+    let contents = storage.contents();
+    let objects = contents
         .objects
         .iter()
-        .map(|(path, object)| (path.clone(), object.version))
-        .collect()
+        .filter(|(path, _)| !path.starts_with(CATALOG_DIR));
+    let versions = objects.map(|(path, object)| (path.clone(), object.version));
+    let catalog = contents.newest_catalog().map(|mut catalog| {
+        catalog.generation = 0;
+        catalog.damage.clear();
+        catalog.promises.copies.clear();
+        catalog
+    });
+    (versions.collect(), catalog)
 }

@@ -50,6 +50,15 @@ pub enum Kill {
     AtSnapshotFile,
 }
 
+/// Why an object cannot be read, although it is listed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ReadFault {
+    /// The disk answers with EIO.
+    BadSector,
+    /// A lifecycle rule has moved it to an archive tier.
+    ColdTier,
+}
+
 /// What a storage holds.
 #[derive(Clone, Debug, Default)]
 pub struct Contents {
@@ -59,6 +68,8 @@ pub struct Contents {
     pub harmed: BTreeMap<String, Bytes>,
     /// The objects that were harmed since the archive last passed `verify data`.
     pub once_harmed: BTreeSet<String>,
+    /// Objects whose read fails, until the product writes or deletes them.
+    pub unreadable: BTreeMap<String, ReadFault>,
     /// Objects that listings lack.
     pub unlisted: BTreeSet<String>,
     /// Requests so far.
@@ -147,15 +158,18 @@ impl Contents {
 
     /// The names of the pins in the newest intact generation of the catalog.
     pub fn pins(&self) -> Vec<String> {
+        let pins = self.newest_catalog().unwrap_or_default().holds;
+        pins.into_iter().map(|pin| pin.name).collect()
+    }
+
+    /// The newest generation of the catalog that is intact.
+    pub fn newest_catalog(&self) -> Option<Catalog> {
         let copies = self
             .objects
             .iter()
             .filter(|(path, _)| path.starts_with(CATALOG_DIR));
         let intact = copies.filter_map(|(_, object)| Catalog::decode(&object.bytes).ok());
-        let newest = intact
-            .max_by_key(|catalog| catalog.generation)
-            .unwrap_or_default();
-        newest.holds.into_iter().map(|pin| pin.name).collect()
+        intact.max_by_key(|catalog| catalog.generation)
     }
 
     /// The document of the catalog, unless it is missing or harmed.
@@ -188,6 +202,7 @@ impl Contents {
 
     /// Brings every harmed object back, and removes those that do not belong into the archive.
     pub fn repair(&mut self) {
+        self.unreadable.clear();
         for (path, bytes) in std::mem::take(&mut self.harmed) {
             if is_stray_meta(&path) {
                 self.objects.remove(&path);
@@ -304,6 +319,7 @@ impl ModelStorage {
         let is_of_catalog = path.starts_with(CATALOG_DIR) || path == catalog::MARKER;
         if !(contents.drops_catalog && is_of_catalog) {
             contents.set(path, data.collect().unwrap());
+            contents.unreadable.remove(path);
             if let Some(right) = contents.harmed.remove(path) {
                 contents.objects.get_mut(path).unwrap().older = Some(right);
             }
@@ -325,6 +341,9 @@ impl ModelStorage {
             {
                 return Err(self.error(StorageErrorKind::PermissionDenied, "read", path));
             }
+            if let Some(fault) = contents.unreadable.get(path) {
+                return Err(self.read_error(*fault, path));
+            }
             let stored = contents
                 .objects
                 .get(path)
@@ -339,6 +358,16 @@ impl ModelStorage {
             pending::<()>().await;
         }
         found.ok_or_else(|| self.error(StorageErrorKind::NotFound, "read", path))
+    }
+
+    fn read_error(&self, fault: ReadFault, path: &str) -> StorageError {
+        match fault {
+            ReadFault::BadSector => self.error(StorageErrorKind::Transient, "read", path),
+            ReadFault::ColdTier => StorageError {
+                cause: pitr_storage::Cause::Archived,
+                ..self.error(StorageErrorKind::PermissionDenied, "read", path)
+            },
+        }
     }
 
     fn error(&self, kind: StorageErrorKind, action: &'static str, path: &str) -> StorageError {
@@ -441,6 +470,7 @@ impl Storage for ModelStorage {
         }
         contents.objects.remove(path);
         contents.harmed.remove(path);
+        contents.unreadable.remove(path);
         contents.record_state();
         Ok(())
     }

@@ -29,7 +29,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use futures::TryStreamExt;
-use pitr_format::object_name::MetaName;
+use pitr_format::object_name::{MetaName, oldest_record, unaffected_until};
 use pitr_format::{EncodedRange, Ts, ts};
 
 use self::bounds::begin_of;
@@ -370,7 +370,7 @@ fn times_of(path: &str) -> (Ts, Ts) {
     let name = MetaName::parse(path).ok();
     // Older names have no ts of the flush.
     match name.filter(|name| name.store_id.is_some()) {
-        Some(name) => (name.min_ts.prev(), name.max_ts.max(name.flush_ts)),
+        Some(name) => (oldest_record(path).prev(), name.max_ts.max(name.flush_ts)),
         None => (Ts::ZERO, Ts::MAX),
     }
 }
@@ -378,12 +378,9 @@ fn times_of(path: &str) -> (Ts, Ts) {
 /// The commits that may be missing without a meta. If only this meta proved an interval, that also shows as a hole.
 fn times_of_unreadable(path: &str) -> (Ts, Ts) {
     match MetaName::parse(path) {
-        Ok(name) if !name.may_have_records_after(Ts::ZERO) => (name.flush_ts.prev(), name.flush_ts),
-        // A plan reads it from the start of its oldest transaction on.
-        Ok(name) if !name.min_begin_ts.is_zero() => (
-            name.min_begin_ts.min(name.min_ts).prev(),
-            name.max_ts.max(name.flush_ts),
-        ),
+        Ok(name) if name.has_no_records() || !name.min_begin_ts.is_zero() => {
+            (unaffected_until(path), name.max_ts.max(name.flush_ts))
+        }
         _ => times_of(path),
     }
 }

@@ -2,12 +2,12 @@
 
 use std::path::Path;
 
-use pitr_format::catalog::{DamagedObject, MAX_DAMAGED_OBJECTS, UnloggedChange, UnloggedKind};
+use pitr_format::catalog::evidence::Listing;
+use pitr_format::catalog::{DamagedObject, UnloggedChange, UnloggedKind};
 use pitr_format::ingested::Ingested;
-use pitr_format::object_name::{BACKUP_LOCK, MetaName, oldest_change};
+use pitr_format::object_name::{BACKUP_LOCK, MetaName, oldest_record};
 use pitr_format::{EncodedRange, Ts, ts};
 
-use super::last_check::{LastCheck, interval};
 use crate::coverage::{self, PastLog, Proof, ProofScope, Stretch};
 use crate::open::{Archive, ArchiveError};
 use crate::snapshots::Snapshot;
@@ -71,7 +71,7 @@ fn recorded_after(archive: &Archive, keys: Vec<EncodedRange>, after: Ts) -> Fact
     let recorded: Vec<_> = changes
         .chain(catalog.findings().iter().map(Gap::of_finding))
         .collect();
-    let unconfirmed = (catalog.audit.unconfirmed_since())
+    let unconfirmed = (catalog.evidence.unconfirmed_since())
         .map(|since| Gap::new((since, Ts::MAX), Cause::Unconfirmed));
     let all = recorded.iter().cloned();
     facts
@@ -222,7 +222,7 @@ pub fn of_stretch(stretch: &Stretch, cause: Cause) -> Gap {
 }
 
 /// Returns what the seals and the last check leave unproven, and the losses that were sealed since that check.
-pub(super) fn of_seals(archive: &Archive, check: &LastCheck) -> Vec<Gap> {
+pub(super) fn of_seals(archive: &Archive, check: &Listing) -> Vec<Gap> {
     let seals = &archive.catalog().seals;
     let mut unproven: Vec<_> = check.unproven.iter().copied().map(interval).collect();
     unproven.extend(seals.uncounted.iter().map(|times| (times.from, times.to)));
@@ -250,16 +250,9 @@ pub(super) fn of_seals(archive: &Archive, check: &LastCheck) -> Vec<Gap> {
         .collect()
 }
 
-/// Returns the gaps of the damaged objects of the log. The last check stands in for a catalog that does not have all of them.
-pub(super) fn of_damage(damage: &[DamagedObject], check: &LastCheck) -> Vec<Gap> {
-    let of_log = damage.iter().filter(|object| !object.log_until.is_zero());
-    let mut times: Vec<_> = of_log
-        .map(|object| (unaffected_until(&object.object), object.log_until))
-        .collect();
-    if times.is_empty() || damage.len() >= MAX_DAMAGED_OBJECTS {
-        times.extend(check.damaged_interval().map(interval));
-    }
-    ts::joined(times)
+/// Returns the gaps of the damaged objects of the log.
+pub(super) fn of_damage(damage: &[DamagedObject]) -> Vec<Gap> {
+    ts::joined(damage.iter().filter_map(DamagedObject::log_times))
         .into_iter()
         .map(|times| Gap::new(times, Cause::Corrupt))
         .collect()
@@ -268,7 +261,10 @@ pub(super) fn of_damage(damage: &[DamagedObject], check: &LastCheck) -> Vec<Gap>
 /// Returns the last commit that may need a log file or a meta, by the names of all metas; `None` if these do not show it.
 pub fn last_dependent_commit(object: &str, metas: &[MetaName]) -> Option<Ts> {
     let first = oldest_record(object);
-    let metas = metas.iter().filter(|name| !name.is_marked_empty());
+    if MetaName::parse(object).is_ok_and(|name| name.has_no_records()) {
+        return (!first.is_zero()).then_some(first);
+    }
+    let metas = metas.iter().filter(|name| !name.has_no_records());
     if metas.clone().any(|name| name.max_ts.is_zero()) {
         return None;
     }
@@ -285,21 +281,8 @@ pub fn last_dependent_commit(object: &str, metas: &[MetaName]) -> Option<Ts> {
     )
 }
 
-/// Returns the last time that a restore reaches without reading a log file or a meta.
-pub fn unaffected_until(object: &str) -> Ts {
-    let oldest = oldest_record(object);
-    // A plan reads a meta from the start of its oldest transaction on.
-    let first_read = match MetaName::parse(object) {
-        Ok(name) if !name.min_begin_ts.is_zero() => name.min_begin_ts.min(oldest),
-        _ => oldest,
-    };
-    first_read.prev()
-}
-
-/// Returns the oldest record of a log file or a meta; zero if its name does not show it.
-pub fn oldest_record(object: &str) -> Ts {
-    let of_meta = MetaName::parse(object).ok().map(|name| name.min_ts);
-    of_meta.or(oldest_change(object)).unwrap_or_default()
+fn interval((after, up_to): (u64, u64)) -> (Ts, Ts) {
+    (Ts::new(after), Ts::new(up_to))
 }
 
 #[cfg(test)]

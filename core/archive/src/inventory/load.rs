@@ -4,7 +4,6 @@ use pitr_format::Ts;
 use pitr_format::catalog::DamagedObject;
 use pitr_storage::{ObjectVersion, StorageError};
 
-use super::last_check::LastCheck;
 use super::{checkpoint, gaps};
 use crate::damage::Damage;
 use crate::open::{Archive, ArchiveError};
@@ -43,8 +42,6 @@ pub struct Inventory {
     pub facts: Facts,
     /// The snapshots that lead into the log, in ascending order, whatever their state.
     pub snapshots: Vec<Snapshot>,
-    /// The result of the last check.
-    pub last_check: Option<LastCheck>,
 }
 
 /// With what a restore begins.
@@ -60,20 +57,18 @@ pub struct Choice {
 impl Inventory {
     /// Loads the facts.
     pub async fn load(archive: &Archive, query: &Query) -> Result<Self, ArchiveError> {
-        let storage = archive.storage();
-        let (last_check, listed) =
-            tokio::try_join!(LastCheck::read(storage), folders::objects(storage))?;
-        Self::load_with(archive, query, last_check, &listed).await
+        let listed = folders::objects(archive.storage()).await?;
+        Self::load_with(archive, query, &listed).await
     }
 
-    /// Like [`Inventory::load`], for a caller that has the last check and the listing of the snapshots.
+    /// Like [`Inventory::load`], for a caller that has the listing of the snapshots.
     pub async fn load_with(
         archive: &Archive,
         query: &Query,
-        last_check: Option<LastCheck>,
         listed: &[ObjectVersion],
     ) -> Result<Self, ArchiveError> {
-        let check = last_check.clone().unwrap_or_default();
+        let check = archive.catalog().evidence.listing.clone();
+        let check = check.unwrap_or_default();
         let expected = snapshots::expected(archive, listed);
         let newest_until = |time| expected.iter().map(|(at, _)| *at).rfind(|at| *at <= time);
         let likely = query
@@ -81,11 +76,11 @@ impl Inventory {
             .and_then(|time| Some([newest_until(time)?, newest_until(Ts::MAX)?]));
         let (facts, snapshots) = tokio::join!(
             gaps::of_records(archive, &query.keys),
-            examine(archive, query, &check, listed, likely)
+            examine(archive, query, listed, likely)
         );
         let mut facts = facts?;
         checkpoint::examine(archive, &mut facts).await?;
-        facts.gaps.extend(gaps::of_damage(&query.damage, &check));
+        facts.gaps.extend(gaps::of_damage(&query.damage));
         facts.gaps.extend(gaps::of_seals(archive, &check));
         gaps::add_recorded(&mut facts, check.missing());
 
@@ -104,7 +99,7 @@ impl Inventory {
                 .any(|origin| origin.at == *at && facts.is_clean(*origin))
         };
         if likely.is_some_and(|likely| !likely.iter().all(is_decisive)) {
-            snapshots = examine(archive, query, &check, listed, None).await?;
+            snapshots = examine(archive, query, listed, None).await?;
             facts.snapshots = origins(&snapshots);
         }
         facts.lost_snapshot = snapshots.iter().rev().find_map(|snapshot| {
@@ -114,11 +109,7 @@ impl Inventory {
                 .or(is_missing.then_some("the snapshot is missing"))?;
             Some((snapshot.at, Damage::new(&snapshot.folder, what)))
         });
-        Ok(Inventory {
-            facts,
-            snapshots,
-            last_check,
-        })
+        Ok(Inventory { facts, snapshots })
     }
 
     /// Returns the snapshots with which a restore can begin, in ascending order.
@@ -175,7 +166,6 @@ impl Inventory {
 async fn examine(
     archive: &Archive,
     query: &Query,
-    check: &LastCheck,
     listed: &[ObjectVersion],
     only: Option<[Ts; 2]>,
 ) -> Result<Vec<Snapshot>, StorageError> {
@@ -187,10 +177,6 @@ async fn examine(
     let mut is_replaceable = archive.info.proven_empty();
     for snapshot in &mut found {
         match snapshot.state {
-            SnapshotState::Usable if check.damaged_snapshots.contains(&snapshot.at.get()) => {
-                snapshot.state =
-                    SnapshotState::InDoubt("`verify data` found a damaged file in it".to_owned());
-            }
             SnapshotState::Usable => is_replaceable = true,
             // `log truncate` of older versions removes snapshots that an earlier one can replace.
             SnapshotState::Vanished if !is_replaceable => {

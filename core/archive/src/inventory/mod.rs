@@ -3,10 +3,8 @@
 
 pub mod checkpoint;
 pub mod gaps;
-mod last_check;
 mod load;
 pub mod lost_metas;
 pub mod tail;
 
-pub use last_check::LastCheck;
 pub use load::{Choice, Inventory, Query};

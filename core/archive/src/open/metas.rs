@@ -3,6 +3,7 @@
 
 use bytes::Bytes;
 use pitr_env::Clock;
+use pitr_format::chain::{ChainLink, ChainNote};
 use pitr_format::meta::{decode_metadata, file_groups};
 use pitr_format::object_name::{Generation, MetaName};
 use pitr_format::{Cf, Ts};
@@ -73,6 +74,20 @@ impl MetaObject {
             content,
         }
     }
+}
+
+/// Returns the note of a meta. Fails if it is damaged, or if the name promises one and no other tool `may_have_rewritten` the meta.
+#[doc(hidden)]
+pub fn read_note(
+    path: &str,
+    bytes: &[u8],
+    may_have_rewritten: bool,
+) -> Result<Option<ChainNote>, Damage> {
+    let note = ChainNote::find(bytes).map_err(|error| Damage::new(path, error))?;
+    if note.is_none() && ChainLink::of(path).is_some() && !may_have_rewritten {
+        return Err(Damage::new(path, "it is truncated: its note is missing"));
+    }
+    Ok(note)
 }
 
 fn content(path: &str, name: Option<&MetaName>, meta: Metadata) -> Result<MetaContent, Damage> {

@@ -24,7 +24,7 @@ use pitr_storage::{SharedStorage, Storage, StorageError};
 pub use crate::error::ArchiveError;
 pub use claim::StandingClaim;
 pub use info::{ArchiveInfo, CHECKPOINT_TWIN_SUFFIX, Recoverable};
-pub use metas::{MetaContent, MetaObject};
+pub use metas::{MetaContent, MetaObject, read_note};
 pub(crate) use metas::{read_bytes, read_one};
 pub use names::{Names as MetaNames, flushed_since, undated_metas};
 #[doc(hidden)]

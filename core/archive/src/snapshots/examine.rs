@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use pitr_format::Ts;
 use pitr_format::catalog::DamagedObject;
 use pitr_format::key_ring::KEYS_DIR;
-use pitr_format::object_name::{SNAPSHOT_HEAD, snapshot_file};
+use pitr_format::object_name::{SNAPSHOT_HEAD, snapshot_file, snapshot_folder};
 use pitr_format::snapshot_meta::SnapshotMeta;
 use pitr_storage::{ObjectVersion, StorageError};
 
@@ -69,6 +69,18 @@ impl<'a> Criteria<'a> {
             ranges,
             damage: damage.collect(),
         }
+    }
+
+    /// Returns what is recorded of an object, or of the folder of its snapshot.
+    fn damage_of(&self, path: &str) -> Option<String> {
+        let of_folder = || self.damage.get_key_value(snapshot_folder(path)?.1);
+        let (object, what) = self.damage.get_key_value(path).or_else(of_folder)?;
+        Some(format!("{object}: {what}"))
+    }
+
+    /// Returns whether a failed read concerns only its object, and not the storage.
+    fn expects(&self, error: &StorageError) -> bool {
+        error.is_archived() || self.damage_of(&error.path).is_some()
     }
 }
 
@@ -216,7 +228,7 @@ async fn examine_one(
                 SnapshotState::Vanished
             }
         }
-        Err(ListError::Storage(error)) if !error.is_archived() => return Err(error),
+        Err(ListError::Storage(error)) if !log.expects(&error) => return Err(error),
         // Old states are moved to an archive tier on purpose.
         Err(ListError::Storage(_)) if is_long_term => SnapshotState::Usable,
         Err(error) => SnapshotState::Damaged(format!("{list}: {error}")),
@@ -262,7 +274,7 @@ async fn state_of(
     let head = match head {
         Ok(head) => head,
         Err(FetchError::Damage(damage)) => return damaged(damage.what),
-        Err(FetchError::Storage(error)) if error.is_archived() => {
+        Err(FetchError::Storage(error)) if log.expects(&error) => {
             return damaged(error.to_string());
         }
         Err(FetchError::Storage(error)) => return Err(error),
@@ -283,11 +295,13 @@ async fn state_of(
         };
         return Ok(SnapshotState::Damaged(what + &origin_of(&path, base.ts)));
     }
-    let mut paths = base
+    let paths = base
         .files
         .iter()
         .map(|file| snapshot_file(folder, &file.name));
-    let known = paths.find_map(|path| log.damage.get(&path).map(|what| format!("{path}: {what}")));
+    let known = paths
+        .chain([folder.to_owned()])
+        .find_map(|path| log.damage_of(&path));
     Ok(known.map_or(SnapshotState::Usable, SnapshotState::InDoubt))
 }
 

@@ -8,7 +8,7 @@
 //! BR can read only the first kind.
 
 use pitr_format::object_name::{
-    BACKUP_META, REFERRING_SNAPSHOTS_DIR, SNAPSHOT_FILES, SNAPSHOTS_DIR,
+    BACKUP_META, REFERRING_SNAPSHOTS_DIR, SNAPSHOT_FILES, SNAPSHOTS_DIR, snapshot_folder,
 };
 use pitr_format::snapshot_meta::{self, SnapshotMeta, SnapshotMetaError};
 use pitr_format::{Ts, snapshot_files};
@@ -40,11 +40,7 @@ pub async fn objects(archive: &SharedStorage) -> Result<Vec<ObjectVersion>, Stor
 
 /// The moment of the snapshot to which an object belongs, and its folder.
 pub fn folder_of(path: &str) -> Option<(Ts, String)> {
-    let dirs = [SNAPSHOTS_DIR, REFERRING_SNAPSHOTS_DIR];
-    dirs.into_iter().find_map(|dir| {
-        let (moment, _) = path.strip_prefix(dir)?.split_once('/')?;
-        Some((Ts::new(moment.parse().ok()?), format!("{dir}{moment}/")))
-    })
+    snapshot_folder(path).map(|(at, folder)| (at, folder.to_owned()))
 }
 
 /// The folders of all finished snapshots, by moment. Of two of one moment, that which has all of its files is the first.

@@ -6,6 +6,7 @@ use pitr_format::snapshot_meta::{self, SnapshotMeta};
 use pitr_storage::{SharedStorage, StorageError, if_exists};
 
 use super::folders::{self, list_path};
+use crate::damage::Damage;
 use crate::open::Archive;
 use crate::stored::StoredObject;
 
@@ -69,6 +70,9 @@ impl FileList {
         let path = list_path(folder);
         let stored = match storage.get(&path).await {
             Err(error) if error.is_oversized() => return Err(ListError::Invalid(error.detail)),
+            Err(error) if error.is_unreadable() => {
+                return Err(ListError::Invalid(Damage::unreadable(&error).what));
+            }
             read => if_exists(read)?,
         };
         let Some(bytes) = stored else {

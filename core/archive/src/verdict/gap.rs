@@ -46,7 +46,7 @@ pub enum Cause {
     Diverged(UnloggedChange),
     /// Neither a chain nor a seal proves the log.
     Unsealed,
-    /// A detector of unlogged changes was blind, for this reason.
+    /// A detector of unlogged changes was blind, or an audit could not compare, for this reason.
     Unmonitored(String),
     /// The writer of the log may not have received the changes ([`r_keys`]).
     Uncaptured,
@@ -219,7 +219,9 @@ impl Gap {
                 to: finding.to,
             }),
             FindingKind::HistoryLost => Cause::Missing,
-            FindingKind::Unmonitored => Cause::Unmonitored(finding.detail.clone()),
+            FindingKind::Unmonitored | FindingKind::Uncompared => {
+                Cause::Unmonitored(finding.detail.clone())
+            }
             kind => Cause::Unmonitored(format!(
                 "a newer version of tikv-pitr has recorded a finding of the kind {:?}",
                 String::from(kind.clone())

@@ -2,46 +2,11 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Catalog, TsNumber};
-use crate::Ts;
+use super::Catalog;
 use crate::finding::{Finding, FindingKind};
 
 /// Findings that are recorded at most.
 const MAX_FINDINGS: usize = 256;
-
-/// How far the snapshots of the cluster were compared with the log.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct AuditState {
-    /// The newest snapshot that was compared, or that cannot be.
-    #[serde(with = "TsNumber")]
-    pub examined: Ts,
-    /// The newest time at which the cluster has confirmed the log; zero if it never has.
-    #[serde(with = "TsNumber")]
-    pub confirmed: Ts,
-    /// The newest snapshot that differs from the log.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub differed: Option<u64>,
-    /// The newest one that was at least the second to differ since the log was confirmed.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub differed_again: Option<u64>,
-}
-
-impl AuditState {
-    /// Returns the time after which the log is unproven, because its writer keeps losing changes.
-    pub fn unconfirmed_since(&self) -> Option<Ts> {
-        let repeated = self.differed_again.map(Ts::new);
-        repeated.filter(|at| *at > self.confirmed)
-    }
-
-    /// Adds the results of another archive of the same history, whose findings were adopted. All members only rise.
-    pub fn merge(&mut self, other: &AuditState) {
-        self.examined = self.examined.max(other.examined);
-        self.confirmed = self.confirmed.max(other.confirmed);
-        self.differed = self.differed.max(other.differed);
-        self.differed_again = self.differed_again.max(other.differed_again);
-    }
-}
 
 /// What the index of the long-term states should contain. Without this, the loss of their folder would look as if there were none.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -100,6 +65,15 @@ impl Catalog {
         self.logged_ddl = all;
     }
 
+    /// Makes the audits due again that could not compare, because the objects that they lacked may be back.
+    pub fn reopen_audits(&mut self) {
+        for finding in &self.findings {
+            if finding.kind == FindingKind::Uncompared {
+                self.evidence.examined = self.evidence.examined.min(finding.to.prev());
+            }
+        }
+    }
+
     /// Removes the findings for which `is_retained` is false.
     pub fn retain_findings(&mut self, is_retained: impl FnMut(&Finding) -> bool) {
         self.findings.retain(is_retained);
@@ -112,7 +86,7 @@ mod tests {
 
     use super::super::{CatalogError, HEADER, HoldEntry};
     use super::*;
-    use crate::sealed;
+    use crate::{Ts, sealed};
 
     fn at(ms: u64) -> Ts {
         Ts::compose(ms, 0)
@@ -130,7 +104,7 @@ mod tests {
     fn members_of_a_later_version_survive_a_change_at_any_depth() {
         let mut document = json_of(&Catalog::default());
         document["policy"] = json!({"monthly": u64::MAX});
-        document["audit"]["period"] = json!(7);
+        document["evidence"] = json!({"examined": 1, "period": 7});
         document["holds"] = json!([
             {"name": "a", "at": 1, "made": 1, "until": 5},
             {"name": "b", "at": 2, "made": 2, "until": 6},
@@ -148,7 +122,7 @@ mod tests {
 
         let written = json_of(&catalog);
         assert_eq!(written["policy"], document["policy"]);
-        assert_eq!(written["audit"]["period"], 7);
+        assert_eq!(written["evidence"]["period"], 7);
         assert_eq!(written["findings"][0]["kind"], "new_kind");
         assert_eq!(written["findings"][0]["store"], 4);
         assert_eq!(

@@ -108,6 +108,12 @@ impl MetaName {
         self.flags.is_some_and(|flags| flags & FLAG_EMPTY != 0)
     }
 
+    /// Returns whether the name shows that the flush has no records.
+    #[doc(hidden)]
+    pub fn has_no_records(&self) -> bool {
+        !self.may_have_records_after(Ts::ZERO)
+    }
+
     /// Returns whether the flush may have records after a time. Names of TiKV 8.5.2 and older do not show that.
     pub fn may_have_records_after(&self, time: Ts) -> bool {
         self.generation < Generation::G2 || time < self.max_ts

@@ -43,12 +43,6 @@ pub const RAW_KEYS: &str = "tikv-pitr/raw-keys.json";
 /// Written twice and deleted, by a start of the log and wherever a server knows no conditional writes: the second write
 /// shows whether the storage keeps writers apart. Ours alone.
 pub const LOCK_PROBE: &str = "tikv-pitr/lock-probe.txt";
-/// What the last check of the archive found; there only if its user could write. Ours alone.
-pub const LAST_PROOF: &str = "tikv-pitr/last-proof.json";
-/// What the last `verify restore` found. Ours alone.
-pub const LAST_VERIFY_RESTORE: &str = "tikv-pitr/last-verify-restore.json";
-/// What the last `verify live` found. Ours alone.
-pub const LAST_VERIFY_LIVE: &str = "tikv-pitr/last-verify-live.json";
 /// Folder of the snapshots in a log archive; each has one of its own, named after its moment.
 pub const SNAPSHOTS_DIR: &str = "bases/";
 /// Folder of the snapshots that refer to files of others, named like those in [`SNAPSHOTS_DIR`]. Versions that would delete such files
@@ -119,6 +113,42 @@ pub fn checkpoint_path(store_id: u64) -> String {
 pub fn oldest_change(path: &str) -> Option<Ts> {
     let name = path.rsplit('/').next()?.strip_suffix(LOG_SUFFIX)?;
     name.split('-').next()?.parse().ok().map(Ts::new)
+}
+
+/// Returns the oldest record of a log file or a meta; zero if its name does not show it. A meta without records affects the proof
+/// from its flush on.
+#[doc(hidden)]
+pub fn oldest_record(path: &str) -> Ts {
+    match MetaName::parse(path) {
+        Ok(name) if name.has_no_records() => name.flush_ts,
+        Ok(name) => name.min_ts,
+        Err(_) => oldest_change(path).unwrap_or_default(),
+    }
+}
+
+/// Returns the last time that a restore reaches without reading a log file or a meta.
+#[doc(hidden)]
+pub fn unaffected_until(path: &str) -> Ts {
+    let oldest = oldest_record(path);
+    // A plan reads a meta from the start of its oldest transaction on.
+    let first_read = match MetaName::parse(path) {
+        Ok(name) if !name.min_begin_ts.is_zero() => name.min_begin_ts.min(oldest),
+        _ => oldest,
+    };
+    first_read.prev()
+}
+
+/// Returns the time and the folder of the snapshot to which an object belongs.
+#[doc(hidden)]
+pub fn snapshot_folder(path: &str) -> Option<(Ts, &str)> {
+    let dirs = [SNAPSHOTS_DIR, REFERRING_SNAPSHOTS_DIR];
+    dirs.into_iter().find_map(|dir| {
+        let (time, _) = path.strip_prefix(dir)?.split_once('/')?;
+        Some((
+            Ts::new(time.parse().ok()?),
+            &path[..=dir.len() + time.len()],
+        ))
+    })
 }
 
 #[cfg(test)]

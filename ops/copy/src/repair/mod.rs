@@ -18,11 +18,11 @@ use pitr_archive::stored::StoredObject;
 use pitr_archive::{Archive, Damage};
 use pitr_catalog::meanwhile::Watch;
 use pitr_catalog::{Timeline, running};
-use pitr_checks::data;
 use pitr_failure::{Advice, Code, Failure, NextCommand, advice};
 use pitr_format::Ts;
+use pitr_format::catalog::{Catalog, SEVERAL_OF_LOG};
 use pitr_notation::time;
-use pitr_recovery_window::assessment::{self, Content};
+use pitr_recovery_window::assessment;
 use pitr_storage::SharedStorage;
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -249,29 +249,28 @@ impl Repair {
             Timeline::of(pitr_catalog::repair::close_filled_gaps(archive).await?).await?,
             self.report.lock().clone(),
         );
+        let is_complete = report.repaired_objects > 0 && report.unrepaired.is_empty();
+        let is_repaired = |object: &str| {
+            report
+                .repaired
+                .iter()
+                .any(|repaired| repaired.object == object)
+                || (is_complete && object == SEVERAL_OF_LOG)
+        };
         timeline
-            .record_damage(
-                |object| {
-                    report
-                        .repaired
-                        .iter()
-                        .any(|repaired| repaired.object == object)
-                },
-                Vec::new(),
-            )
-            .await;
+            .report_reads(is_repaired, &[], &[], timeline.now())
+            .await?;
+        if report.repaired_objects > 0 {
+            timeline.record_finding(Catalog::reopen_audits).await?;
+        }
         let Some(until) = timeline.info().log_max else {
             return Ok(());
         };
         // Damage that digests do not show stays on record until `verify data` has looked again.
-        let assessed = if report.repaired_objects > 0
-            && report.unrepaired.is_empty()
-            && timeline.known_damage().is_empty()
-        {
-            data::assess(&timeline, until, true, Vec::new()).await?
-        } else {
-            assessment::assess(&timeline, until, Content::AsLastRead).await?
-        };
+        let assessed = assessment::assess(&timeline, until).await?;
+        if is_complete && timeline.known_damage().is_empty() {
+            assessed.record(&timeline, "verify data", false).await?;
+        }
         let refusal = assessed.completeness.require().err();
         if refusal.is_some()
             && report.unrepaired.is_empty()

@@ -144,14 +144,11 @@ impl Retention {
         for snapshot in promises.unaudited {
             let auditing = audit::audit(timeline, &self.history.facts, snapshot, &temp_dir);
             is_outdated |= match Box::pin(auditing).await? {
-                Outcome::Differs(_) => true,
-                Outcome::Confirmed => timeline
-                    .archive()
-                    .catalog()
-                    .audit
-                    .unconfirmed_since()
-                    .is_some(),
-                Outcome::NotCompared(_) => false,
+                Outcome::Differs(_) | Outcome::NotCompared(_) => true,
+                Outcome::Confirmed => {
+                    let evidence = &timeline.archive().catalog().evidence;
+                    evidence.unconfirmed_since().is_some()
+                }
             };
         }
         if !is_outdated {

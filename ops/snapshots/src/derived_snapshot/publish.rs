@@ -10,9 +10,10 @@ use pitr_buckets::json;
 use pitr_catalog::running::running;
 use pitr_catalog::snapshot_folders::{self, list_path};
 use pitr_catalog::snapshot_head::Head;
-use pitr_catalog::{base, catalog, last_proof};
+use pitr_catalog::{base, catalog};
 use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
+use pitr_format::catalog::Catalog;
 use pitr_format::cipher::DataKey;
 use pitr_format::file_digests::FileDigests;
 use pitr_format::object_name::{FILE_DIGESTS, SNAPSHOT_HEAD};
@@ -96,8 +97,18 @@ impl WrittenSnapshot {
             snapshot_folders::of_referring(at),
         ] {
             self.withdraw(&folder).await?;
+            // An entry for the whole folder would also condemn the new snapshot, but others may still use the old files.
+            let forget = |catalog: &mut Catalog| {
+                if catalog
+                    .snapshots
+                    .iter()
+                    .all(|it| !it.uses.contains(&folder))
+                {
+                    catalog.damage.retain(|known| known.object != folder);
+                }
+            };
+            catalog::record(&self.archive, forget).await?;
         }
-        last_proof::forget_snapshot(self.archive.storage(), at).await;
         Ok(())
     }
 

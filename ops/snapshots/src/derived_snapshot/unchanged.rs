@@ -83,8 +83,8 @@ pub(super) async fn read_digests(
         .map(|file| unread.path_of(file))
         .collect();
     timeline
-        .record_damage(|object| read.contains(object), Vec::new())
-        .await;
+        .report_reads(|object| read.contains(object), &[], &[], timeline.now())
+        .await?;
     for (file, scan) in unread.files.iter().zip(scans) {
         digests.add(&file.sha256, scan);
     }

@@ -219,9 +219,9 @@ fn specific_failure(
 #[cfg(test)]
 mod tests {
     use pitr_authority::history::FORK_CODE;
-    use pitr_catalog::last_proof::Hole;
     use pitr_failure::Exit;
     use pitr_reader::DamagedSnapshot;
+    use pitr_recovery_window::Hole;
     use pitr_recovery_window::last_runs::{Kind, LastRun, Outcome};
     use pitr_recovery_window::{Defect, Grade, RecoverableReport, VerdictReport};
     use pitr_tikv::cluster::pause_key::Pause;

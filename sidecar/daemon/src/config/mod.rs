@@ -75,7 +75,7 @@ pub struct Config {
     pub task_name: Option<String>,
     /// How far back the archive in `storage.url` must be restorable, for example `7d`; at least 1h. Older snapshots and log files are
     /// deleted once a newer snapshot can replace them. Times protected by `keep` remain. Without it, nothing is deleted. Use the same value
-    /// on every sidecar.
+    /// on every sidecar. The archive stores it, and only `log truncate --shorten-policy` lowers it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub retention: Option<Span>,
     /// How many weeks before `retention` have a long-term state: a snapshot of their last second, without the log. At most 9999; requires
@@ -207,7 +207,7 @@ pub struct Config {
     /// The restore worker.
     pub restore: RestoreConfig,
     #[serde(skip)]
-    derived: DerivedIntervals,
+    pub(crate) derived: DerivedIntervals,
     /// `log-backup.max-flush-interval`, if it was set.
     #[serde(skip)]
     pub(crate) given_flush_interval: Option<Interval>,
@@ -219,7 +219,7 @@ pub struct Config {
     pub(crate) is_sorting_given: bool,
     /// Collected while parsing, because they depend on how a duration was written.
     #[serde(skip)]
-    duration_warnings: Vec<String>,
+    pub(crate) duration_warnings: Vec<String>,
 }
 
 impl Default for Config {
@@ -279,7 +279,7 @@ impl Default for Config {
 
 /// Which intervals follow from `storage.url`. They apply only to its task: no retention cleans up after them elsewhere.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct DerivedIntervals {
+pub(crate) struct DerivedIntervals {
     snapshots: bool,
     verifications: bool,
 }

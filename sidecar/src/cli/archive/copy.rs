@@ -168,6 +168,7 @@ pub(super) async fn follow(args: Args) -> Outcome {
         let schedule = Schedule {
             interval: args.interval,
             retention: args.retention,
+            by_serve: false,
         };
         let bar = progress::endless_byte_counter();
         match draw_on(bar, copier.follow(schedule, report), copier.progress()).await {}

@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use pitr_catalog::states::StatesReport;
 use pitr_recovery_window::daily_work::SnapshotInterval;
-use pitr_tasks::log::job_reports::JobSettings;
 use pitr_tasks::log::long_term;
 use pitr_tasks::log::status::TaskReport;
 use pitr_tasks::status::Report;
@@ -60,7 +59,7 @@ fn window(task: &TaskReport) -> Vec<String> {
 }
 
 fn schedule(interval: SnapshotInterval) -> String {
-    let longest = JobSettings::period(interval.max_seconds);
+    let longest = pitr_notation::time::period(interval.max_seconds);
     if interval.min_seconds < interval.max_seconds {
         format!("; by need, at least every {longest}")
     } else {

@@ -108,8 +108,9 @@ fn formerly_blind_detector(scene: &Scene) {
 }
 
 fn unconfirmed_log(scene: &Scene) {
-    let since = Some(scene.before.at.get());
-    record(scene, |catalog| catalog.audit.differed_again = since);
+    record(scene, |catalog| {
+        catalog.evidence.differed_again = scene.before.at
+    });
 }
 
 fn import(scene: &Scene) {

@@ -62,7 +62,7 @@ impl Trial {
         scene.within = within;
         // Otherwise the audit of a truncation would add its own finding to the staged one.
         let now = scene.client.now();
-        record(&scene, |catalog| catalog.audit.examined = now);
+        record(&scene, |catalog| catalog.evidence.examined = now);
         Trial {
             scene,
             standby,
@@ -129,8 +129,8 @@ impl Trial {
                     scene.run(&["verify", "restore", "--at", &time]);
                 }
 
-                let last = std::fs::read_to_string(archive.dir().join("tikv-pitr/last-proof.json"));
-                if last.is_ok_and(|last| last.contains(&ahead.to_string())) {
+                let listing = archive.evidence().listing;
+                if listing.is_some_and(|listing| listing.until == ahead.get()) {
                     return vec!["law 3: a time beyond the log was recorded".to_owned()];
                 }
             }

@@ -7,7 +7,7 @@ use pitr_catalog::states::{Index, Name, PolicyChange, STATES_DIR, store};
 use pitr_copy::repair;
 use pitr_failure::Failure;
 use pitr_format::Ts;
-use pitr_jobs::StateVerifications;
+use pitr_jobs::Step as CheckStep;
 use pitr_notation::time;
 use pitr_retention::{Keep, Retention, states};
 use pitr_storage::StorageErrorKind;
@@ -18,6 +18,7 @@ use super::{Event, Flags, Run};
 use crate::answers::require_cause;
 use crate::calendar::HOUR_MS;
 use crate::commands::expire_locks;
+use crate::jobs::check_job;
 use crate::storage::Kill;
 use crate::world::DAY_MS;
 use crate::{Bug, Invariant, Violation};
@@ -133,7 +134,7 @@ impl Run<'_> {
             Ok(())
         };
         succeed(store::update(&self.world.shared(), backdate).await)?;
-        succeed(self.world.host().run(StateVerifications::new()).await)?;
+        succeed(self.world.host().run(check_job(&[CheckStep::States])).await)?;
 
         let index = self.source().index().await?;
         let damaged = index.states.iter().filter(|state| state.damage.is_some());

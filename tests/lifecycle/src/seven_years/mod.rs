@@ -15,13 +15,14 @@ use std::time::Duration;
 use pitr_catalog::catalog;
 use pitr_catalog::states::PolicyChange;
 use pitr_format::Ts;
-use pitr_jobs::{RetentionJob, StateVerifications};
+use pitr_jobs::{RetentionJob, Step as CheckStep};
 
 use self::checks::{Checks, succeed};
 use self::expected::Expected;
 pub use self::plan::{Event, Flags, MONTHS, SevenYears};
 use self::week::Week;
 use crate::calendar::{HOUR_MS, Month, ZONE};
+use crate::jobs::check_job;
 use crate::steps::Sealing;
 use crate::storage::ModelStorage;
 use crate::world::{DAY_MS, HANG, in_time};
@@ -183,7 +184,7 @@ impl Run<'_> {
             }
         }
         succeed(self.world.host().run_again(&mut self.job).await)?;
-        succeed(self.world.host().run(StateVerifications::new()).await)?;
+        succeed(self.world.host().run(check_job(&[CheckStep::States])).await)?;
         Box::pin(self.check_retention(&before, is_calm)).await?;
         if self.plan.has_copy {
             Box::pin(self.truncate_copy()).await?;

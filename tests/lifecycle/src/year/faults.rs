@@ -10,8 +10,8 @@ use pitr_tasks::log::lost_history;
 
 use super::losses::Lost;
 use super::serve::Serve;
-use super::{DAY, Fault, HOUR, Run, SmallObject, later};
-use crate::oracle::Interval;
+use super::{DAY, Fault, HOUR, LONG_STEP, Run, SmallObject, later};
+use crate::oracle::{Bypass, Interval};
 use crate::source::Unflushed;
 use crate::{Bug, Invariant, Violation};
 
@@ -29,10 +29,23 @@ impl Run<'_> {
             Fault::HiddenCommit(number) => self.hide_commit(number),
             Fault::LostLogFile => self.lose_log_file().await,
             Fault::LostSnapshotFile => self.lose_snapshot_file(),
-            Fault::FlippedBit(kind, number) => {
-                // So that the newest file is one that no job has read.
-                self.flush().await;
-                self.flip_bit(kind, number);
+            Fault::FlippedBit(kind, number) => self.damage_file(kind, number, None).await,
+            Fault::Unreadable(kind, number, fault) => {
+                self.damage_file(kind, number, Some(fault)).await
+            }
+            Fault::UserRestores => {
+                let restored = self.restore_latest_state(self.world.storage.clone()).await;
+                self.has_seen_failure |= restored.is_err();
+            }
+            Fault::RangeDelete => self.delete_range().await,
+            Fault::SpareAlone(days) => {
+                self.spare_until = Some(later(self.now(), DAY * days.into()));
+                self.restart_serve();
+            }
+            Fault::StoppedChecks(days) => {
+                let stop = DAY * days.into();
+                self.checks_stopped_until = later(self.now(), stop);
+                self.losses.postpone(self.last_turn, stop + LONG_STEP);
             }
             Fault::Cut(object) => self.harm(object, true),
             Fault::Lost(object) => self.harm(object, false),
@@ -62,7 +75,8 @@ impl Run<'_> {
 
     pub(super) fn restart_serve(&mut self) {
         self.world.writer = None;
-        self.serve = Serve::start(self.year, self.now());
+        let retention = self.spare_until.map_or(self.retention(), |_| DAY);
+        self.serve = Serve::start(self.year, retention, self.now(), self.world.bug);
         self.copier = self.world.copier();
     }
 
@@ -100,6 +114,20 @@ impl Run<'_> {
         let equal_at = self.intact_snapshots().pop().unwrap_or(self.world.start);
         self.losses
             .add(Lost::Commit(key), Interval::new(equal_at, at), at);
+    }
+
+    /// The range has keys, and an older one follows it. Otherwise nothing could distinguish it from a hidden deletion.
+    async fn delete_range(&mut self) {
+        let value = self.world.planted(b"present");
+        for key in Bypass::RangeDelete.keys().iter().chain(&["b1"]) {
+            self.world.commit(key.as_bytes(), Some(&value));
+        }
+        let known = self.world.model.oracle.bypasses.len();
+        self.world.delete_range().await;
+        if let Some((_, times)) = self.world.model.oracle.bypasses.get(known).copied() {
+            self.snapshot_due_after = Some(times.up_to);
+            self.losses.add(Lost::Range, times, self.now());
+        }
     }
 
     async fn lose_log_file(&mut self) {

@@ -14,6 +14,8 @@ pub(super) enum Lost {
     History,
     /// The change stream has omitted a commit of this key, at the end of the interval.
     Commit(&'static str),
+    /// A range delete has bypassed the log.
+    Range,
     LogFile,
     /// A file of the snapshot at the end of the interval.
     SnapshotFile,
@@ -34,7 +36,7 @@ pub(super) struct Losses(pub Vec<Loss>);
 impl Losses {
     pub fn add(&mut self, what: Lost, times: Interval, now: Ts) {
         let deadline = match what {
-            Lost::History => Ts::ZERO,
+            Lost::History | Lost::Range => Ts::ZERO,
             Lost::Commit(_) => Ts::MAX,
             // A snapshot may follow at once. The loss then concerns only older times, which are checked twice a day.
             Lost::LogFile | Lost::SnapshotFile => later(now, LONG_STEP),
@@ -95,6 +97,16 @@ impl Losses {
     pub fn has_hidden(&self, key: &[u8]) -> bool {
         let mut kinds = self.0.iter().map(|loss| loss.what);
         kinds.any(|what| matches!(what, Lost::Commit(hidden) if hidden.as_bytes() == key))
+    }
+
+    /// Whether another loss may keep the audit from replaying the log up to `until`, from the last of the intact `snapshots` before it.
+    pub fn prevent_replay(&self, until: Ts, snapshots: &[Ts]) -> bool {
+        let origin = snapshots.iter().rfind(|at| **at < until);
+        self.0.iter().any(|loss| {
+            !matches!(loss.what, Lost::Commit(_))
+                && loss.times.after < until
+                && origin < Some(&loss.times.up_to)
+        })
     }
 
     pub fn is_of_snapshot(&self, at: Ts) -> bool {

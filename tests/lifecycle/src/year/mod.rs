@@ -3,8 +3,8 @@
 //! No command runs. In each round, time passes, clients write, a fault may strike, the log is flushed, and the jobs of `serve`, a standby
 //! and a second copy have their turn. Rounds are a day apart, and closer after a fault.
 
+mod damaged_files;
 mod faults;
-mod flipped_bits;
 mod losses;
 mod offers;
 mod plan;
@@ -22,7 +22,7 @@ use pitr_format::Ts;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
-use self::flipped_bits::FlippedBit;
+use self::damaged_files::DamagedFile;
 use self::losses::Losses;
 pub use self::plan::{DataFile, Fault, SmallObject, Year};
 pub use self::report::YearReport;
@@ -55,11 +55,18 @@ struct Run<'a> {
     last_fault: Ts,
     standby_down_until: Ts,
     deletions_denied_until: Ts,
+    checks_stopped_until: Ts,
+    /// When the check job last had its turn.
+    last_check: Ts,
+    /// Set while a spare runs in place of `serve`.
+    spare_until: Option<Ts>,
     losses: Losses,
     /// The newest snapshots in a row that have revealed a hidden commit. After two, the log is unproven until one confirms it.
     failed_audits: u32,
     /// The damage that no job has found yet.
-    flipped: Option<FlippedBit>,
+    damaged_files: Vec<DamagedFile>,
+    /// A process has failed to restore the latest state, and no restore of it has succeeded since.
+    has_seen_failure: bool,
     serve: Serve,
     /// The request for a snapshot that PD has.
     snapshot_due_after: Option<Ts>,
@@ -133,10 +140,14 @@ impl<'a> Run<'a> {
             last_fault: start,
             standby_down_until: start,
             deletions_denied_until: start,
+            checks_stopped_until: start,
+            last_check: start,
+            spare_until: None,
             losses: Losses::default(),
             failed_audits: 0,
-            flipped: None,
-            serve: Serve::start(year, start),
+            damaged_files: Vec::new(),
+            has_seen_failure: false,
+            serve: Serve::start(year, year.retention(), start, world.bug),
             snapshot_due_after: None,
             retention_kill: None,
             copier: world.copier(),
@@ -157,6 +168,11 @@ impl<'a> Run<'a> {
         self.write();
         self.world.storage.contents().denies_deletions = self.now() < self.deletions_denied_until;
 
+        let now = self.now();
+        if self.spare_until.take_if(|until| *until <= now).is_some() {
+            self.restart_serve();
+            self.last_fault = now;
+        }
         if let Some(fault) = self.due_fault() {
             Box::pin(self.strike(fault)).await?;
             // Before the coordinator repairs anything.
@@ -168,6 +184,8 @@ impl<'a> Run<'a> {
             self.flush().await;
         }
         let offers = self.check_offers(self.world.storage.clone()).await?;
+        Box::pin(self.check_seen_failure(&offers)).await?;
+        self.check_late_checks(&offers)?;
         self.check_protection(&offers)?;
         self.check_window(&offers, "the archive")
     }
@@ -177,7 +195,7 @@ impl<'a> Run<'a> {
         Box::pin(self.run_jobs()).await?;
         self.previous_turn = self.last_turn;
         self.last_turn = self.now();
-        Box::pin(self.check_flipped_bit()).await?;
+        Box::pin(self.check_damaged_files()).await?;
         if self.year.has_copy {
             Box::pin(self.copy()).await?;
         }
@@ -231,8 +249,11 @@ impl<'a> Run<'a> {
         let end = self
             .last_fault
             .max(self.standby_down_until)
-            .max(self.deletions_denied_until);
-        let is_undetected = self.flipped.is_some() || self.losses.hidden_keys().next().is_some();
+            .max(self.deletions_denied_until)
+            .max(self.checks_stopped_until)
+            .max(self.spare_until.unwrap_or_default());
+        let is_undetected =
+            !self.damaged_files.is_empty() || self.losses.hidden_keys().next().is_some();
         self.since(end) >= SETTLING_LIMIT && !is_undetected
     }
 
@@ -250,6 +271,12 @@ impl<'a> Run<'a> {
 
     fn since(&self, time: Ts) -> Duration {
         Duration::from_millis(self.world.now_ms.saturating_sub(time.physical_ms()))
+    }
+
+    /// The first intact snapshot after a time; [`Ts::MAX`] if there is none.
+    fn snapshot_after(&self, time: Ts) -> Ts {
+        let mut snapshots = self.intact_snapshots().into_iter();
+        snapshots.find(|at| *at > time).unwrap_or(Ts::MAX)
     }
 
     /// The snapshots of the cluster that have lost no file, ascending.

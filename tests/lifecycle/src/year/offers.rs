@@ -9,14 +9,16 @@ use pitr_failure::Failure;
 use pitr_format::Ts;
 use pitr_reader::Begin;
 use pitr_recovery_window::ArchiveFacts;
+use pitr_recovery_window::check_ages::LateCheck;
+use pitr_recovery_window::last_runs::{LastRun, Outcome};
 use rand::RngExt;
 use rand::seq::IndexedRandom;
 
 use super::losses::Lost;
 use super::{PROTECTION_LIMIT, Run, earlier};
-use crate::answers::{Data, require_cause, text_of};
+use crate::answers::{Answer, Data, require_cause, text_of};
 use crate::model::State;
-use crate::oracle::Selection;
+use crate::oracle::{Bypass, Selection};
 use crate::storage::ModelStorage;
 use crate::{Invariant, Violation};
 
@@ -28,6 +30,7 @@ pub(super) struct Offers {
     pub exact_end: Option<Ts>,
     /// Why the archive cannot be read, or its newest state is not exact.
     pub defect: Option<String>,
+    pub late_check: Option<LateCheck>,
 }
 
 impl Offers {
@@ -81,6 +84,27 @@ impl Run<'_> {
         })
     }
 
+    pub(super) async fn restore_latest_state(
+        &self,
+        storage: Arc<ModelStorage>,
+    ) -> Result<Answer, Failure> {
+        let question = self.world.question(&storage, None, Selection::All);
+        self.world.restore(storage, &question, Begin::Newest).await
+    }
+
+    /// No deadline excuses a failure that a process has seen.
+    pub(super) async fn check_seen_failure(&mut self, offers: &Offers) -> Result<(), Violation> {
+        if !self.has_seen_failure || offers.defect.is_some() {
+            return Ok(());
+        }
+        self.has_seen_failure = false;
+        match self.restore_latest_state(self.world.storage.fork()).await {
+            Ok(_) => Ok(()),
+            Err(failure) => Invariant::SeenFailureIsReported
+                .violated(format!("`status` has no defect, although {failure}")),
+        }
+    }
+
     /// A user may ask for a time that `status` does not offer. Recent lost history must then be refused.
     async fn check_lost_history(&self, storage: &ModelStorage) -> Result<(), Violation> {
         let mut losses = self.losses.0.iter();
@@ -119,12 +143,21 @@ impl Run<'_> {
 
     async fn read_offers(&self, storage: &ModelStorage) -> Result<Offers, Failure> {
         let timeline = self.world.timeline(storage.fork()).await?;
-        let window = ArchiveFacts::read(&timeline).await?.window();
+        let facts = ArchiveFacts::read(&timeline).await?;
+        let window = facts.window();
+        let is_open = |run: &&LastRun| {
+            run.outcome == Outcome::Failed && window.newest_snapshot() <= Some(run.at.ts())
+        };
+        let failed = facts.verifications.iter().find(is_open).map(LastRun::line);
         let stretches = window.restorable().into_iter();
         Ok(Offers {
             stretches: stretches.map(|it| it.from.ts()..=it.to.ts()).collect(),
             exact_end: None,
-            defect: window.defect().map(|defect| defect.cause.clone()),
+            defect: window
+                .defect()
+                .map(|defect| defect.cause.clone())
+                .or(failed),
+            late_check: facts.late_check.clone(),
         })
     }
 
@@ -155,7 +188,21 @@ impl Run<'_> {
         // No snapshot shows when a key was deleted, so the audit can only warn of these times. It knows the time of any other commit.
         if answer.warns_of_unlogged_change() {
             let truth = world.model.at(at);
-            judged.retain(|key, _| truth.contains_key(key) || !self.losses.has_hidden(key));
+            let deleted = Bypass::RangeDelete.keys();
+            let may_reappear = |key: &[u8]| {
+                self.losses.has_hidden(key) || deleted.iter().any(|it| it.as_bytes() == key)
+            };
+            judged.retain(|key, _| truth.contains_key(key) || !may_reappear(key));
+        }
+        // Where it cannot replay the log, it knows no time at all.
+        if !answer.is_success
+            && self
+                .losses
+                .prevent_replay(self.snapshot_after(at), &self.intact_snapshots())
+        {
+            judged.retain(|key, _| !self.losses.has_hidden(key));
+            let truth = world.model.at(at).into_iter();
+            judged.extend(truth.filter(|(key, _)| self.losses.has_hidden(key)));
         }
         if answer.at != at || answer.is_inexact || !self.is_right(&judged, at) {
             return Invariant::RestorableIsRestored.violated(format!(

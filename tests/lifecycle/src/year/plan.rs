@@ -5,6 +5,7 @@ use rand::{RngExt, SeedableRng};
 
 use crate::generate::pick;
 use crate::steps::Setup;
+use crate::storage::ReadFault;
 
 /// What is deployed, and what happens to it.
 #[derive(Clone, Debug)]
@@ -44,6 +45,16 @@ pub enum Fault {
     LostSnapshotFile,
     /// A bit changes in a retained file. The number selects the file, counting from the newest.
     FlippedBit(DataFile, u8),
+    /// A retained file can no longer be read. The number selects it likewise.
+    Unreadable(DataFile, u8, ReadFault),
+    /// A user tries to restore the latest state, with write access to the archive.
+    UserRestores,
+    /// A client deletes a range of keys, which the coordinator notices.
+    RangeDelete,
+    /// A spare with a shorter retention period starts in place of `serve`, which returns after so many days.
+    SpareAlone(u8),
+    /// The checks hang for so many days, while all other jobs run.
+    StoppedChecks(u8),
     /// An object is cut short.
     Cut(SmallObject),
     /// An object is lost.
@@ -63,6 +74,8 @@ pub enum DataFile {
     Log,
     /// The meta of a flush.
     Meta,
+    /// The meta of a flush without records, which only sidecars write.
+    EmptyMeta,
     /// A file of a snapshot of the cluster.
     Snapshot,
 }
@@ -124,23 +137,23 @@ impl Fault {
     fn days(self) -> u16 {
         match self {
             Fault::Outage(hours) | Fault::GcDuringOutage(hours) => u16::from(hours).div_ceil(24),
-            Fault::DeniedDeletions(days) | Fault::StandbyOutage(days) => days.into(),
-            // Until it is found, no other loss may follow.
-            Fault::HiddenCommit(_) | Fault::FlippedBit(..) => 8,
+            Fault::DeniedDeletions(days)
+            | Fault::StandbyOutage(days)
+            | Fault::SpareAlone(days)
+            | Fault::StoppedChecks(days) => days.into(),
+            // Otherwise the next burst would usually strike before these are found, and a year would never settle.
+            Fault::HiddenCommit(_) | Fault::FlippedBit(..) | Fault::Unreadable(..) => 8,
             _ => 0,
         }
     }
 }
 
-/// Faults that follow each other at once. A hidden commit never meets another loss: the audit cannot replay a log with a gap.
+/// Faults that follow each other at once, so that their losses overlap.
 fn burst(rng: &mut StdRng) -> Vec<Fault> {
-    if rng.random_bool(0.15) {
-        let file = pick(rng, [DataFile::Log, DataFile::Meta, DataFile::Snapshot]);
-        return vec![Fault::FlippedBit(file, rng.random())];
+    if rng.random_bool(0.05) {
+        return vec![Fault::StoppedChecks(rng.random_range(2..13))];
     }
-    let hides_commits = rng.random_bool(0.25);
-    let fault = |rng: &mut StdRng| match rng.random_range(0..16) {
-        0..7 if hides_commits => Fault::HiddenCommit(rng.random()),
+    let fault = |rng: &mut StdRng| match rng.random_range(0..26) {
         0..3 => Fault::GcDuringOutage(rng.random_range(1..30)),
         3..5 => Fault::LostLogFile,
         5..7 => Fault::LostSnapshotFile,
@@ -151,9 +164,30 @@ fn burst(rng: &mut StdRng) -> Vec<Fault> {
         12 => Fault::Lost(SmallObject::Marker),
         13 => Fault::KilledRetention(rng.random_range(1..14)),
         14 => Fault::DeniedDeletions(rng.random_range(1..5)),
-        _ => Fault::StandbyOutage(rng.random_range(1..10)),
+        15 => Fault::StandbyOutage(rng.random_range(1..10)),
+        16..19 => Fault::HiddenCommit(rng.random()),
+        19..21 => Fault::FlippedBit(data_file(rng), rng.random()),
+        21..23 => {
+            let fault = pick(rng, [ReadFault::BadSector, ReadFault::ColdTier]);
+            Fault::Unreadable(data_file(rng), rng.random(), fault)
+        }
+        23 => Fault::UserRestores,
+        24 => Fault::RangeDelete,
+        _ => Fault::SpareAlone(rng.random_range(1..5)),
     };
-    (0..rng.random_range(1..4)).map(|_| fault(rng)).collect()
+    (0..rng.random_range(1..5)).map(|_| fault(rng)).collect()
+}
+
+fn data_file(rng: &mut StdRng) -> DataFile {
+    pick(
+        rng,
+        [
+            DataFile::Log,
+            DataFile::Meta,
+            DataFile::EmptyMeta,
+            DataFile::Snapshot,
+        ],
+    )
 }
 
 fn small_object(rng: &mut StdRng) -> SmallObject {

@@ -11,7 +11,7 @@ use pitr_standby::status::StandbyStatus;
 
 use super::losses::{Loss, Lost};
 use super::offers::Offers;
-use super::{HOUR, LONG_STEP, PROTECTION_LIMIT, Run, SHORT_STEP};
+use super::{DAY, HOUR, LONG_STEP, PROTECTION_LIMIT, Run, SHORT_STEP, WEEK, later};
 use crate::answers::text_of;
 use crate::{Invariant, Violation};
 
@@ -41,7 +41,7 @@ impl Run<'_> {
         self.unprotected_since.get_or_insert(self.last_fault);
         let limit = if self.losses.hidden_keys().next().is_some() || self.failed_audits >= 2 {
             self.year.snapshot_interval() + LONG_STEP + PROTECTION_LIMIT
-        } else if self.flipped.is_some() {
+        } else if !self.damaged_files.is_empty() {
             // Its own check has the deadline.
             Duration::MAX
         } else {
@@ -55,6 +55,20 @@ impl Run<'_> {
         Ok(())
     }
 
+    /// The manual promises a check for gaps twice a day. A late check must be reported whatever has stopped it, and no other.
+    pub(super) fn check_late_checks(&self, offers: &Offers) -> Result<(), Violation> {
+        let has_stopped = self.world.checkpoint > later(self.last_check, 2 * DAY);
+        let has_recovered = self.is_settled() && self.since(self.last_fault) > 2 * WEEK;
+        match &offers.late_check {
+            None if has_stopped && offers.defect.is_none() => Invariant::LateCheckIsReported
+                .violated(format!("no check has run since {}", self.last_check)),
+            Some(late) if has_recovered && self.world.bug.is_none() => {
+                Invariant::NoFalseAlarm.violated(format!("{late:?}"))
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// The catalog must have each loss that leaves no trace in the archive, and nothing else. Other snapshots must confirm the log.
     pub(super) async fn check_findings(&self) -> Result<(), Violation> {
         let archive = match catalog::open(&self.world.shared()).await {
@@ -63,7 +77,11 @@ impl Run<'_> {
         };
         let (findings, losses) = (archive.catalog().findings(), &self.losses.0);
 
-        let is_unfounded = |found: &&Finding| !losses.iter().any(|loss| describes(found, loss));
+        let snapshots = self.intact_snapshots();
+        let is_unfounded = |found: &&Finding| match found.kind {
+            FindingKind::Uncompared => !self.losses.prevent_replay(found.to, &snapshots),
+            _ => !losses.iter().any(|loss| describes(found, loss)),
+        };
         if let Some(found) = findings.iter().find(is_unfounded) {
             return Invariant::NoFalseAlarm.violated(format!("nothing has caused {found:?}"));
         }
@@ -79,9 +97,9 @@ impl Run<'_> {
                 .violated(format!("{loss:?} is not in {findings:?}"));
         }
 
-        let mut snapshots = self.intact_snapshots();
+        let mut snapshots = snapshots;
         snapshots.retain(|at| *at > self.last_fault && self.since(*at) >= HOUR);
-        let confirmed = archive.catalog().audit.confirmed;
+        let confirmed = archive.catalog().evidence.confirmed();
         if let [.., _, newest] = snapshots[..]
             && confirmed < newest
             && self.is_settled()
@@ -165,12 +183,16 @@ fn describes(found: &Finding, loss: &Loss) -> bool {
                 && found.from <= loss.times.after
                 && loss.times.up_to <= found.to
         }
+        Lost::Commit(key) if found.kind == FindingKind::Uncompared => {
+            let has_key = found.start <= key && (found.end.is_empty() || found.end > key);
+            has_key && found.from < loss.times.up_to && loss.times.up_to <= found.to
+        }
         Lost::Commit(key) => {
             found.kind == FindingKind::Difference
                 && found.start == key
                 && (loss.times.after..loss.times.up_to).contains(&found.from)
                 && loss.times.up_to <= found.to
         }
-        Lost::LogFile | Lost::SnapshotFile => false,
+        Lost::Range | Lost::LogFile | Lost::SnapshotFile => false,
     }
 }

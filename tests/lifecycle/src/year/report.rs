@@ -16,8 +16,8 @@ pub struct YearReport {
     pub restores_by_workers: u64,
     /// How often the pin of the standby moved while retention read a snapshot.
     pub pins_moved_in_rehearsals: u64,
-    /// The flipped bits that the jobs have found before their file expired.
-    pub found_bits: u64,
+    /// The damaged or unreadable files that the jobs have found before they expired.
+    pub found_files: u64,
     /// The snapshots of the cluster.
     pub snapshots: u64,
     /// The largest archive or copy relative to its bound, once the faults had settled.
@@ -38,7 +38,7 @@ impl YearReport {
         self.restores += other.restores;
         self.restores_by_workers += other.restores_by_workers;
         self.pins_moved_in_rehearsals += other.pins_moved_in_rehearsals;
-        self.found_bits += other.found_bits;
+        self.found_files += other.found_files;
         self.snapshots += other.snapshots;
 
         self.largest_settled_size = self.largest_settled_size.max(other.largest_settled_size);
@@ -55,12 +55,12 @@ impl fmt::Display for YearReport {
         let hours = |time: Duration| time.as_secs_f64() / 3600.0;
         write!(
             f,
-            "{} rounds, {} faults, {} flipped bits found, {} snapshots, {} restores ({} with a worker), {} pins moved during retention; \
+            "{} rounds, {} faults, {} damaged files found, {} snapshots, {} restores ({} with a worker), {} pins moved during retention; \
              the largest archive had {:.2} of its bound ({:.2} during faults); \
              the longest time without protection was {:.1} h ({:.1} h after a hidden commit)",
             self.rounds,
             self.faults,
-            self.found_bits,
+            self.found_files,
             self.snapshots,
             self.restores,
             self.restores_by_workers,

@@ -9,11 +9,12 @@ use pitr_failure::Failure;
 use pitr_format::Ts;
 use pitr_format::claim::Claim;
 use pitr_jobs::{
-    Audit, Completeness, DerivedSnapshots, Flushes, Index, Job, KeyRingJob, LogSorting, ReadBack,
-    RetentionJob, Rotation, Routine, Snapshots, Summaries, Verifications,
+    Check, DerivedSnapshots, Flushes, Index, Job, KeyRingJob, LogSorting, RetentionJob, Routine,
+    Snapshots, Step, Summaries,
 };
 use pitr_tikv::Source;
 
+use super::damaged_files::DamagedFile;
 use super::{DAY, Run, Year, later};
 use crate::answers::require_cause;
 use crate::commands::expire_locks;
@@ -23,18 +24,14 @@ use crate::storage::Kill;
 use crate::{Bug, Invariant, Violation};
 
 const FLUSH_INTERVAL: Duration = Duration::from_secs(180);
+/// The default of a day would triple the time of a year.
 const VERIFY_INTERVAL: Duration = Duration::from_secs(3 * 24 * 3600);
 
 pub(super) struct Serve {
     snapshots: Scheduled<Snapshots>,
     derived_snapshots: Scheduled<DerivedSnapshots>,
     summaries: Scheduled<Summaries>,
-    audit: Scheduled<Audit>,
-    verifications: Scheduled<Verifications>,
-    rotation: Scheduled<Rotation>,
-    new_log: Scheduled<ReadBack>,
-    retained_files: Scheduled<ReadBack>,
-    completeness: Scheduled<Completeness>,
+    check: Scheduled<Check>,
     index: Scheduled<Index>,
     key_ring: Scheduled<KeyRingJob>,
     sorting: Scheduled<LogSorting>,
@@ -42,17 +39,23 @@ pub(super) struct Serve {
 }
 
 impl Serve {
-    pub fn start(year: &Year, now: Ts) -> Self {
+    pub fn start(year: &Year, period: Duration, now: Ts, bug: Option<Bug>) -> Self {
         let source = if year.setup.is_written_by_tikv {
             Source::Builtin
         } else {
             Source::Cdc
         };
         let sorting = LogSorting::new(Flushes::of_coordinator(source), Limits::default(), 1);
-        let routine = routine_of(year);
+        let routine = routine_of(year, period);
         let snapshots = Snapshots::new(routine.snapshot_interval, None, true).with_routine(routine);
-        let verifications = Verifications::new(Duration::ZERO).with_routine(routine);
-        let retention = RetentionJob::new(year.retention(), FLUSH_INTERVAL).with_routine(routine);
+        let check = Check::new(routine, Duration::ZERO)
+            .unwrap()
+            .with_steps(|step| match bug {
+                Some(Bug::NoAudit) => !matches!(step, Step::Audit | Step::Comparison),
+                Some(Bug::NoReadBack) => !matches!(step, Step::Keys | Step::NewLog | Step::Files),
+                _ => true,
+            });
+        let retention = RetentionJob::new(period, FLUSH_INTERVAL).with_routine(routine);
 
         Serve {
             snapshots: Scheduled::new(snapshots, now),
@@ -61,13 +64,7 @@ impl Serve {
             summaries: Scheduled::new(Summaries::default(), now),
             // A comparison with the cluster needs a playground, whose sockets do not work with the simulated clock. So only snapshots
             // confirm the log here. The sequences compare, in `Step::LiveAuditJob` and `Step::RotationJob`.
-            audit: Scheduled::new(Audit::new(Duration::ZERO, false), now),
-            // The job measures its interval by the clock of the machine.
-            verifications: Scheduled::new(verifications, now).at_most_every(VERIFY_INTERVAL),
-            rotation: Scheduled::new(Rotation::new(routine), now),
-            new_log: Scheduled::new(ReadBack::of_new_log(routine), now),
-            retained_files: Scheduled::new(ReadBack::of_retained_files(routine), now),
-            completeness: Scheduled::new(Completeness::default(), now),
+            check: Scheduled::new(check, now),
             index: Scheduled::new(Index::default(), now),
             key_ring: Scheduled::new(KeyRingJob::new(source), now),
             sorting: Scheduled::new(sorting, now).at_most_every(DAY),
@@ -77,17 +74,17 @@ impl Serve {
 }
 
 /// `serve --retention` with a `snapshot-interval` of `auto` or `1d`.
-fn routine_of(year: &Year) -> Routine {
+fn routine_of(year: &Year, period: Duration) -> Routine {
     let (by_need, snapshot_interval) = if year.snapshots_by_need {
-        (true, year.retention() / 7)
+        (true, period / 7)
     } else {
         (false, DAY)
     };
     Routine {
         by_need,
         snapshot_interval,
-        retention: Some(year.retention()),
-        verify_interval: DAY,
+        retention: Some(period),
+        verify_interval: VERIFY_INTERVAL,
         is_verify_default: true,
         audits: true,
     }
@@ -161,24 +158,22 @@ impl Run<'_> {
         // It measures the time since its last maintenance by the clock of the machine.
         serve.index.job = Index::default();
         let mut results = vec![
-            serve.completeness.run_if_due(&host).await,
             serve.summaries.run_if_due(&host).await,
-            serve.verifications.run_if_due(&host).await,
             serve.index.run_if_due(&host).await,
             serve.sorting.run_if_due(&host).await,
         ];
-        if self.world.bug != Some(Bug::NoAudit) {
-            let audited = serve.audit.run_if_due(&host).await;
+        if host.now >= self.checks_stopped_until {
+            let checked = serve.check.run_if_due(&host).await;
+            self.last_check = host.now;
+            if let Err(failure) = &checked {
+                let names = |file: &DamagedFile| failure.to_string().contains(&file.path);
+                self.has_seen_failure |= self.damaged_files.iter().any(names);
+            }
             let is_excused =
                 |failure: &Failure| is_fault_recent && self.world.may_be_unconfirmed(failure);
-            if !audited.as_ref().is_err_and(is_excused) {
-                results.push(audited);
+            if !checked.as_ref().is_err_and(is_excused) {
+                results.push(checked);
             }
-        }
-        if self.world.bug != Some(Bug::NoReadBack) {
-            results.push(serve.rotation.run_if_due(&host).await);
-            results.push(serve.new_log.run_if_due(&host).await);
-            results.push(serve.retained_files.run_if_due(&host).await);
         }
         if self.year.derives_snapshots {
             results.push(serve.derived_snapshots.run_if_due(&host).await);

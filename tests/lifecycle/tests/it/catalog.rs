@@ -241,7 +241,9 @@ fn an_archive_without_a_catalog_is_read_unchanged_and_gets_one_from_the_coordina
     let mut world = released_archive();
     let readers = [Reader::Restore, Reader::Scan].map(|reader| Step::Read(reader, Time::End));
     world.run(&[&readers[..], &[Step::Gaps]].concat()).unwrap();
-    assert_eq!(objects_below(&world.storage, CATALOG_DIR), 0);
+    // Older programs can still use it.
+    let with_result = open(&world);
+    assert!(with_result.catalog().is_outdated() && with_result.catalog().start.is_none());
 
     world
         .run(&[Step::Run(Command::Upkeep), Step::Gaps])

@@ -507,7 +507,12 @@ fn a_lost_meta_is_not_hidden_by_a_derived_snapshot_and_its_alert_ends_with_one_o
         log_milliseconds: 1,
     };
     let run = LastRun::of(Kind::Restore, end, read, Duration::ZERO, Err(&lost)).unwrap();
-    world.block_on(last_runs::keep(&world.shared(), &run));
+    world.block_on(async {
+        let timeline = Timeline::open(world.shared(), Default::default())
+            .await
+            .unwrap();
+        last_runs::record(&timeline, &run, |_| ()).await.unwrap();
+    });
     assert!(run.is_lost_meta() && is_due(&world));
 
     // The steps of the model expect an intact archive.

@@ -3,6 +3,7 @@
 use std::panic::catch_unwind;
 use std::time::Instant;
 
+use pitr_lifecycle::storage::ReadFault;
 use pitr_lifecycle::year::{DataFile, Fault, SmallObject, Year, YearReport};
 use pitr_lifecycle::{Bug, Invariant, Setup};
 
@@ -97,7 +98,7 @@ fn assert_flipped_bits_are_found(kind: DataFile, numbers: [u8; 2]) {
             retention_days: 30,
             ..weeks(is_written_by_tikv, &[(9, Fault::FlippedBit(kind, number))])
         };
-        assert_eq!(year.run(None).unwrap().found_bits, 1, "{year:?}");
+        assert_eq!(year.run(None).unwrap().found_files, 1, "{year:?}");
     }
 }
 
@@ -114,6 +115,94 @@ fn a_flipped_bit_is_found_in_new_and_old_metas() {
 #[test]
 fn a_flipped_bit_is_found_in_new_and_old_snapshots() {
     assert_flipped_bits_are_found(DataFile::Snapshot, [0, 4]);
+}
+
+/// Runs these faults with both writers of the log, and with a retention period that lets the times before them be restored.
+fn assert_holds(days: u16, retention_days: u8, faults: &[(u16, Fault)]) {
+    for is_written_by_tikv in [false, true] {
+        let year = Year {
+            days,
+            retention_days,
+            ..weeks(is_written_by_tikv, faults)
+        };
+        year.run(None).unwrap();
+    }
+}
+
+#[test]
+fn a_range_delete_does_not_hide_a_commit_or_a_deletion_from_the_audit() {
+    let faults = [
+        (2, Fault::HiddenCommit(0)),
+        (3, Fault::RangeDelete),
+        // This number deletes the same key.
+        (6, Fault::HiddenCommit(129)),
+        (7, Fault::RangeDelete),
+    ];
+    assert_holds(10, 7, &faults);
+}
+
+#[test]
+fn a_hidden_commit_before_a_gap_is_found_or_unproven() {
+    for loss in [
+        Fault::GcDuringOutage(4),
+        Fault::LostLogFile,
+        Fault::FlippedBit(DataFile::Log, 0),
+    ] {
+        assert_holds(6, 7, &[(2, Fault::HiddenCommit(0)), (3, loss)]);
+    }
+}
+
+#[test]
+fn a_damaged_meta_without_records_costs_no_earlier_time() {
+    let year = weeks(false, &[(4, Fault::FlippedBit(DataFile::EmptyMeta, 0))]);
+    assert_eq!(year.run(None).unwrap().found_files, 1);
+}
+
+#[test]
+fn an_unreadable_file_of_the_only_snapshot_causes_another() {
+    for fault in [ReadFault::BadSector, ReadFault::ColdTier] {
+        assert_holds(
+            5,
+            7,
+            &[(1, Fault::Unreadable(DataFile::Snapshot, 0, fault))],
+        );
+    }
+}
+
+#[test]
+fn a_failed_restore_is_reported_before_any_job_has_read_the_file() {
+    for file in [DataFile::Snapshot, DataFile::Log] {
+        let faults = [
+            (2, Fault::Unreadable(file, 0, ReadFault::BadSector)),
+            (2, Fault::UserRestores),
+        ];
+        assert_holds(3, 7, &faults);
+    }
+}
+
+#[test]
+fn an_unreadable_old_file_stops_neither_the_audit_nor_retention() {
+    for (file, number) in [
+        (DataFile::Snapshot, 4),
+        (DataFile::Log, 5),
+        (DataFile::Meta, 5),
+    ] {
+        assert_holds(
+            24,
+            7,
+            &[(8, Fault::Unreadable(file, number, ReadFault::BadSector))],
+        );
+    }
+}
+
+#[test]
+fn checks_that_have_stopped_are_reported_and_catch_up() {
+    assert_holds(24, 7, &[(3, Fault::StoppedChecks(5))]);
+}
+
+#[test]
+fn a_restarted_spare_does_not_shorten_the_retention_period() {
+    assert_holds(20, 14, &[(16, Fault::SpareAlone(3))]);
 }
 
 #[test]

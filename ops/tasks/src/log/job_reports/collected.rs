@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::abandoned;
 use super::record::{JOBS, JobRecord, key, lock_key};
-use super::status::{AUDIT_JOB, COMPLETENESS_JOB, JobSettings, JobStatus};
+use super::status::{DisabledChecks, JobSettings, JobStatus};
 use crate::log::flush_pace::FlushPace;
 
 /// The `serve` process that is elected to coordinate.
@@ -117,33 +117,32 @@ impl JobReports {
 
     /// Says which checks of the log a setting has turned off. That may be intended, so it is no warning.
     pub fn disabled_checks(&self) -> Option<&'static str> {
-        if self.runs(COMPLETENESS_JOB) {
-            None
-        } else if self.runs(AUDIT_JOB) {
-            Some(
-                "nothing checks this log, and only a new snapshot audits it, while `verify-restore-interval` is 0s",
-            )
-        } else {
-            let has_jobs = self.jobs.iter().any(|job| job.store_id.is_none());
-            has_jobs.then_some(
-                "nothing checks or audits this log while `verify-restore-interval` is 0s",
-            )
-        }
+        let settings = self.job_settings.as_ref().filter(|_| self.has_jobs())?;
+        Some(match settings.disabled_checks? {
+            DisabledChecks::AllButAudit => {
+                "nothing checks this log, and only a new snapshot audits it, while `verify-restore-interval` is 0s"
+            }
+            DisabledChecks::All => {
+                "nothing checks or audits this log while `verify-restore-interval` is 0s"
+            }
+        })
     }
 
     /// Appends to `text` which checks of the log do not run, and why.
     pub fn with_missing_checks(&self, text: &str) -> String {
-        if self.runs(COMPLETENESS_JOB) {
-            return text.to_owned();
+        let unreported =
+            "no process reports checks or audits of this log, which need a running `serve`";
+        match self
+            .disabled_checks()
+            .or((!self.has_jobs()).then_some(unreported))
+        {
+            Some(missing) => format!("{text}; {missing}"),
+            None => text.to_owned(),
         }
-        let missing = self.disabled_checks().unwrap_or(
-            "no process reports checks or audits of this log, which need a running `serve`",
-        );
-        format!("{text}; {missing}")
     }
 
-    fn runs(&self, name: &str) -> bool {
-        self.jobs.iter().any(|job| job.name == name)
+    fn has_jobs(&self) -> bool {
+        self.jobs.iter().any(|job| job.store_id.is_none())
     }
 
     /// Returns how often the stores flush, if that is known and a coordinator runs.
@@ -220,11 +219,20 @@ mod tests {
 
     #[test]
     fn checks_that_do_not_run_are_named_with_their_setting() {
-        let text = |names: &[&str]| reports(names, true, 0).with_missing_checks("never");
+        let text = |names: &[&str], disabled| {
+            let mut reports = reports(names, true, 0);
+            reports.job_settings.as_mut().unwrap().disabled_checks = disabled;
+            reports.with_missing_checks("never")
+        };
 
-        assert_eq!(text(&[AUDIT_JOB, COMPLETENESS_JOB]), "never");
-        assert!(text(&[AUDIT_JOB]).contains("only a new snapshot audits it"));
-        assert!(text(&["index"]).contains("`verify-restore-interval` is 0s"));
-        assert!(text(&[]).starts_with("never; no process reports"));
+        assert_eq!(text(&["check"], None), "never");
+        assert!(
+            text(&["check"], Some(DisabledChecks::AllButAudit))
+                .contains("only a new snapshot audits it")
+        );
+        assert!(
+            text(&["index"], Some(DisabledChecks::All)).contains("`verify-restore-interval` is 0s")
+        );
+        assert!(text(&[], None).starts_with("never; no process reports"));
     }
 }

@@ -9,6 +9,5 @@ mod status;
 pub use collected::{ElectedProcess, JobReports};
 pub use record::{JobRecord, lock_key};
 pub use status::{
-    AUDIT_JOB, COMPLETENESS_JOB, ConfiguredWork, JobFailure, JobSettings, JobStatus, SNAPSHOT_JOB,
-    VERIFICATION_JOB,
+    CHECK_JOB, ConfiguredWork, DisabledChecks, JobFailure, JobSettings, JobStatus, SNAPSHOT_JOB,
 };

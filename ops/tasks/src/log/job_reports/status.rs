@@ -11,12 +11,18 @@ use crate::log::flush_pace::FlushPace;
 
 /// The name of the job that takes snapshots of the cluster.
 pub const SNAPSHOT_JOB: &str = "cluster_snapshots";
-/// The name of the job that compares the log with the cluster.
-pub const AUDIT_JOB: &str = "audit";
-/// The name of the job that runs test restores.
-pub const VERIFICATION_JOB: &str = "verification";
-/// The name of the job that searches for gaps.
-pub const COMPLETENESS_JOB: &str = "completeness";
+/// The name of the job that checks the archive.
+pub const CHECK_JOB: &str = "check";
+
+/// The checks that `verify-restore-interval = "0s"` turns off.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum DisabledChecks {
+    /// A new snapshot is still compared with the log.
+    AllButAudit,
+    /// Nothing is checked.
+    All,
+}
 
 /// One background job.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -152,6 +158,9 @@ pub struct JobSettings {
     /// How often the stores flush; absent until that is chosen.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub flush_pace: Option<FlushPace>,
+    /// The checks that are turned off; absent if all run.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub disabled_checks: Option<DisabledChecks>,
 }
 
 /// A setting that starts a job.
@@ -167,18 +176,14 @@ pub struct ConfiguredWork {
 }
 
 impl JobSettings {
-    /// Returns the retention period as a value of `--retention`.
-    pub fn retention(&self) -> Option<String> {
-        self.retention_seconds.map(Self::period)
+    /// Returns the setting that asks for a copy, as [`ConfiguredWork`] has it.
+    pub fn copy_setting(url: &str) -> String {
+        format!("--copy-to {url}")
     }
 
-    /// Formats a period as its flag takes it.
-    pub fn period(seconds: u64) -> String {
-        let (size, unit) = [(24 * 3600, "d"), (3600, "h")]
-            .into_iter()
-            .find(|(size, _)| seconds.is_multiple_of(*size))
-            .unwrap_or((1, "s"));
-        format!("{}{unit}", seconds / size)
+    /// Returns the retention period as a value of `--retention`.
+    pub fn retention(&self) -> Option<String> {
+        self.retention_seconds.map(time::period)
     }
 }
 

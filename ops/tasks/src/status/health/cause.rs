@@ -13,6 +13,7 @@ use pitr_format::Ts;
 use pitr_reader::DamagedSnapshot;
 use pitr_reader::br::BrWindow;
 use pitr_recovery_window::Defect;
+use pitr_recovery_window::check_ages::LateCheck;
 use pitr_recovery_window::last_runs::LastRun;
 use pitr_retention::pinned::PinnedData;
 use pitr_tikv::cluster::pause_key::Pause;
@@ -130,6 +131,10 @@ pub enum Cause<'a> {
     JobOverdue(&'a JobStatus),
     /// A background job refuses to run until the user changes the settings.
     JobRefused(&'a JobStatus),
+    /// The last result of a check is older than promised.
+    LateCheck(&'a LateCheck),
+    /// The archive records a second copy, at this URL, that no `serve` is configured for.
+    CopyNotMade(&'a str),
     /// A snapshot cannot be used.
     DamagedSnapshot(&'a DamagedSnapshot),
     /// Long-term states need a missing or damaged object.
@@ -210,6 +215,8 @@ impl Cause<'_> {
             Cause::DamagedStates { .. } | Cause::UnreadableStates(_) => ("long_term", Fault),
             Cause::Difference(_) => ("difference", Warning),
             Cause::JobOverdue(_) => ("job_overdue", Warning),
+            Cause::LateCheck(_) => ("unchecked", Warning),
+            Cause::CopyNotMade(_) => ("settings", Warning),
             Cause::JobRefused(_) => ("settings", Fault),
             Cause::IndexRepair => ("index_repair", Warning),
             Cause::OnlyBr => ("only_br", Warning),
@@ -344,10 +351,10 @@ impl Cause<'_> {
             Cause::IndexRepair => "indexes",
             Cause::OnlyBr | Cause::BrBackups(_) => "br",
             Cause::DamagedStates { .. } | Cause::UnreadableStates(_) => "long-term states",
-            Cause::Conflict(_) | Cause::SettingsNotApplied(_) => "settings",
+            Cause::Conflict(_) | Cause::SettingsNotApplied(_) | Cause::CopyNotMade(_) => "settings",
             Cause::Pinned(_) => "pins",
             Cause::Difference(_) => "audit",
-            Cause::JobOverdue(_) | Cause::JobRefused(_) => "jobs",
+            Cause::JobOverdue(_) | Cause::JobRefused(_) | Cause::LateCheck(_) => "jobs",
             _ => return None,
         })
     }
@@ -484,6 +491,11 @@ impl Cause<'_> {
                 Some(_) => format!("{remedy}; `serve` retries the job").into(),
                 None => "see the log of `serve`, and check the storage; if the job makes no progress, restart `serve`".into(),
             },
+            Cause::LateCheck(_) => advice!["make sure that ", serve, " runs, and see its log for the job `check`; if that is only slow, raise `job-cpu-limit`"],
+            Cause::CopyNotMade(copy) => format!(
+                "restart `serve` with `--copy-to`, or give the copy up: `tikv-pitr release {} -s {url}`",
+                quoted(copy)
+            ).into(),
             Cause::IndexRepair => advice!["run the SQL that a restore prints, or take a snapshot: ", NextCommand::snapshot_create()],
             Cause::OnlyBr => "restore SQL data with `br`, or wait for the next snapshot".into(),
             Cause::BrBackups(br) => br.action.as_ref().map(with_archive).unwrap_or_default(),
@@ -619,6 +631,8 @@ impl fmt::Display for Cause<'_> {
             Cause::JobRefused(job) => {
                 write!(f, "the job {} does not run: {reason}", job.title())
             }
+            Cause::LateCheck(late) => write!(f, "{} since {}", late.what, late.since.to_second()),
+            Cause::CopyNotMade(copy) => write!(f, "no `serve` maintains the second copy {copy}"),
             Cause::Conflict(what) => f.write_str(what),
             Cause::SettingsNotApplied(line) => {
                 let text = Reason::of_line(line).0.to_string();

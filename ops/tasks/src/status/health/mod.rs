@@ -13,7 +13,7 @@ use pitr_recovery_window::Defect;
 use pitr_recovery_window::last_runs::Outcome;
 use pitr_tikv::cluster::task_state::{StateOnStore, TaskOnStore, TaskState};
 
-use crate::log::job_reports::SNAPSHOT_JOB;
+use crate::log::job_reports::{JobSettings, SNAPSHOT_JOB};
 pub use cause::{Cause, Severity};
 pub use facts::TaskFacts;
 
@@ -224,17 +224,33 @@ fn assess_jobs<'a>(task: &'a TaskFacts<'a>, causes: &mut Vec<Cause<'a>>) {
     let settings = task.condition.job_reports.job_settings.iter();
     let conflicts = settings.flat_map(|settings| &settings.conflicts);
     causes.extend(conflicts.map(|conflict| Cause::Conflict(conflict)));
+    if let Some(settings) = &task.condition.job_reports.job_settings {
+        let is_configured = |copy: &str| {
+            let mut work = settings.configured.iter();
+            work.any(|work| work.setting == JobSettings::copy_setting(copy))
+        };
+        let copies = task.condition.archive.promised_copies.iter();
+        let forgotten = copies.filter(|copy| !is_configured(copy));
+        causes.extend(forgotten.map(|copy| Cause::CopyNotMade(copy)));
+    }
     let mut reported = None;
     for job in &task.condition.job_reports.jobs {
         let has_own_cause = job.name == SNAPSHOT_JOB && task.snapshot_problem.is_some();
         // All jobs of a process that is gone have the same failure.
         let is_repeated = reported.is_some() && reported == job.current_failure();
         let failure = job.current_failure();
-        if failure.is_some_and(|failure| failure.has_code(Code::FullBackupsUnknown)) {
+        if failure.is_some_and(|failure| failure.has_code(Code::RetentionAwaitsDecision)) {
             causes.push(Cause::JobRefused(job));
         } else if job.overdue && !has_own_cause && !is_repeated {
             reported = job.current_failure();
             causes.push(Cause::JobOverdue(job));
         }
     }
+    causes.extend(
+        task.condition
+            .archive
+            .late_check
+            .as_ref()
+            .map(Cause::LateCheck),
+    );
 }

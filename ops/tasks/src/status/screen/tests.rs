@@ -8,6 +8,7 @@ use pitr_format::Ts;
 use pitr_notation::time::{self, Shown};
 use pitr_reader::DamagedSnapshot;
 use pitr_reader::br::BrWindow;
+use pitr_recovery_window::check_ages::LateCheck;
 use pitr_recovery_window::last_runs::{Kind, LastRun, Outcome};
 use pitr_recovery_window::{Defect, Grade, RecoverableReport, Stretch, VerdictReport};
 use pitr_retention::pinned::PinnedData;
@@ -19,7 +20,7 @@ use super::*;
 use crate::fixture::on_store;
 use crate::log::flush_pace::{FlushLimit, FlushPace};
 use crate::log::job_reports::{
-    COMPLETENESS_JOB, ElectedProcess, JobFailure, JobSettings, JobStatus, SNAPSHOT_JOB,
+    CHECK_JOB, ElectedProcess, JobFailure, JobSettings, JobStatus, SNAPSHOT_JOB,
 };
 use crate::log::status::GAP_CODE;
 use crate::log::status::fixture::{self, recorded_error};
@@ -130,7 +131,12 @@ cases! {
     EarlierVerificationFailed => [|task| fail_verification(task, 0)],
     Difference => [|task| task.archive.difference = Some("10 keys with the prefix \"orders/\"".to_owned())],
     JobOverdue => [|task| fail_retention(task, &denied())],
-    JobRefused => [|task| fail_retention(task, &Failure::new(Code::FullBackupsUnknown, "BR began this log, and `--retention` could delete what its full backups need").action("add `--br-backups`"))],
+    JobRefused => [|task| fail_retention(task, &Failure::new(Code::RetentionAwaitsDecision, "BR began this log, and `--retention` could delete what its full backups need").action("add `--br-backups`"))],
+    LateCheck => [|task| task.archive.late_check = Some(LateCheck {
+        what: "keys were not test-restored".to_owned(),
+        since: minute(0),
+    })],
+    CopyNotMade => [|task| task.archive.promised_copies.push("s3://other/prod".to_owned())],
     DamagedSnapshot => [|task| task.archive.damaged_snapshots.push(DamagedSnapshot {
         at: minute(0),
         what: "1/2_write.sst is missing".to_owned(),
@@ -178,7 +184,7 @@ fn healthy(stores: u64) -> TaskReport {
         .map(|id| on_store(id, StateOnStore::LoggedByTikv))
         .collect();
     task.job_reports.coordinator = Some(ElectedProcess::default());
-    task.job_reports.jobs = vec![job(COMPLETENESS_JOB)];
+    task.job_reports.jobs = vec![job(CHECK_JOB)];
     task.job_reports.job_settings = Some(JobSettings {
         host: "alpha".to_owned(),
         retention_seconds: Some(7 * 24 * 3600),

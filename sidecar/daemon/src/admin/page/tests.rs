@@ -1,8 +1,8 @@
-use pitr_catalog::last_proof::{Hole, LastProof};
 use pitr_catalog::states::{StateReport, StatesReport};
 use pitr_format::Ts;
 use pitr_notation::time;
 use pitr_recovery_window::{ArchiveState, RecoverableReport};
+use pitr_recovery_window::{Hole, LastProof};
 use pitr_tasks::log::condition::TaskCondition;
 use pitr_tikv::cluster::members::{Member, StoreStatus};
 use pitr_tikv::cluster::task_state::{HeldBy, MemberTask, TaskState};

@@ -95,6 +95,7 @@ impl Job<TaskHost> for CopyJob {
                 let schedule = Schedule {
                     interval,
                     retention,
+                    by_serve: true,
                 };
                 copies::record(&runner.cluster, &archive, &series.record()).await?;
                 loop {

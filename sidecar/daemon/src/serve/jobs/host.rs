@@ -179,8 +179,8 @@ impl Host for TaskHost {
         Some(self.summary_turn.clone().lock_owned().await)
     }
 
-    fn do_snapshots_or_audits_fail(&self) -> bool {
-        self.results.is_failing(Upkeep::ClusterSnapshots) || self.results.is_failing(Upkeep::Audit)
+    fn do_snapshots_or_checks_fail(&self) -> bool {
+        self.results.is_failing(Upkeep::ClusterSnapshots) || self.results.is_failing(Upkeep::Check)
     }
 
     fn report_snapshots(&self, failures: u64, last: Option<&Failure>) {

@@ -32,14 +32,13 @@ use pitr_budget::MemoryBudget;
 use pitr_capture::OpenStorage;
 use pitr_cluster::tasks::Task;
 use pitr_jobs::{
-    Audit, BrBackups, Completeness, DerivedSnapshots, Flushes, HiddenCommits, Index, KeyRingJob,
-    LogSorting, ReadBack, RetentionJob, Rotation, Snapshots, StateVerifications, Summaries,
-    Verifications, VolumeSorting,
+    BrBackups, Check, DerivedSnapshots, Flushes, HiddenCommits, Index, KeyRingJob, LogSorting,
+    RetentionJob, Snapshots, Summaries, VolumeSorting,
 };
 use pitr_snapshots::derived_snapshot::growth::MIN_CHANGES;
 use pitr_storage::cloud::ConnectionPool;
 use pitr_tasks::log::compact;
-use pitr_tasks::log::job_reports::JobSettings;
+use pitr_tasks::log::job_reports::{DisabledChecks, JobSettings};
 use pitr_tikv::Source;
 use pitr_tikv::cluster::Cluster;
 
@@ -93,7 +92,8 @@ impl JobRunner {
         previous.jobs.retain(|job| !missing_work::has_reported(job));
         // Without it, the stores would not be asked to flush until it has been chosen again.
         let previous_pace = previous.settings.flush_pace;
-        let (merged, mut settings) = match Settings::of(&self.config, &task, host_name()) {
+        let own = Settings::of(&self.config, &task, host_name());
+        let (merged, mut settings) = match &own {
             Some(own) => own.merge(&others),
             None => (Settings::default(), Settings::inherit(previous.settings)),
         };
@@ -115,7 +115,10 @@ impl JobRunner {
 
         let snapshots = Snapshots::new(
             config.snapshot_interval_of(task),
-            config.snapshot_schedule.clone(),
+            config
+                .snapshot_schedule
+                .clone()
+                .or_else(|| merged.snapshot_schedule.as_ref()?.parse().ok()),
             is_protected,
         );
         let derived = config
@@ -141,6 +144,7 @@ impl JobRunner {
                 .protecting_logs_of_br(!merged.ignores_br)
                 .with_policy(merged.policy())
                 .with_routine(routine)
+                .with_owner(merged.retention_owner(&own.unwrap_or_default(), &others))
         });
         let copy_retention = merged.copy_retention_seconds.map(Duration::from_secs);
         let copy = CopyJob::new(config, task, copy_retention).filter(|_| !is_missing(Upkeep::Copy));
@@ -153,22 +157,14 @@ impl JobRunner {
         let br_backups = runner
             .br_backups(&merged)
             .filter(|_| is_protected || config.storage.url.is_none());
-        let verifications = (!verify_interval.is_zero())
-            .then(|| Verifications::new(verify_interval).with_routine(routine));
-        let checks = verifications.is_some().then_some(routine);
-        let checks_gaps = !verify_interval.is_zero();
-        let audit = routine.audits.then(|| {
-            Audit::new(
-                config.unlogged_check_interval.get(),
-                !verify_interval.is_zero(),
-            )
-            .with_snapshot_interval(config.snapshot_interval_of(task))
-        });
+        let check = Check::new(routine, config.unlogged_check_interval.get());
+        settings.disabled_checks = match (verify_interval.is_zero(), routine.audits) {
+            (false, _) => None,
+            (true, true) => Some(DisabledChecks::AllButAudit),
+            (true, false) => Some(DisabledChecks::All),
+        };
         let misses_commits =
             config.source == Source::Cdc && !config.unlogged_check_interval.get().is_zero();
-        // Without `storage.url`, a scheduled `log truncate` may create them, as it does under the operator.
-        let state_verifications =
-            (retention.is_some() || checks_gaps || !is_protected).then(StateVerifications::new);
         let key_ring = task.is_encrypted().then(|| KeyRingJob::new(config.source));
         let sorting = runner.sorting(Flushes::of_coordinator(config.source));
         let volume_sorting = (is_protected && config.log_sorting.volumes && sorting.is_none())
@@ -192,19 +188,10 @@ impl JobRunner {
             host.repeat(Upkeep::BrBackups, br_backups),
             host.repeat(Upkeep::Retention, retention),
             missing,
-            host.repeat(Upkeep::Audit, audit),
+            host.repeat(Upkeep::Check, check),
             host.repeat(
                 Upkeep::HiddenCommits,
                 misses_commits.then(HiddenCommits::default)
-            ),
-            host.repeat(Upkeep::Verification, verifications),
-            host.repeat(Upkeep::Rotation, checks.map(Rotation::new)),
-            host.repeat(Upkeep::LogReadBack, checks.map(ReadBack::of_new_log)),
-            host.repeat(Upkeep::ReadBack, checks.map(ReadBack::of_retained_files)),
-            host.repeat(Upkeep::LongTerm, state_verifications),
-            host.repeat(
-                Upkeep::Completeness,
-                checks_gaps.then(Completeness::default)
             ),
             host.repeat(Upkeep::Index, Some(Index::new(flush_interval))),
             host.repeat(Upkeep::KeyRing, key_ring),

@@ -1,13 +1,13 @@
 //! Merges the settings of the processes that have `-s` for one archive, toward keeping more. Only one of them runs the jobs.
 //!
 //! A process without a setting has no opinion on it. Periods and counts are merged by their maximum, the intervals and the rate
-//! limit of snapshots by their minimum. Work that needs credentials or a schedule of another process is not taken over, but reported.
+//! limit of snapshots by their minimum. Work that needs credentials of another process is not taken over, but reported.
 
 use std::net::SocketAddr;
 
 use pitr_catalog::states::{PolicyChange, Unit};
 use pitr_cluster::tasks::Task;
-use pitr_notation::size;
+use pitr_notation::{size, time};
 use pitr_tasks::log::job_reports::{ConfiguredWork, JobSettings};
 use serde::{Deserialize, Serialize};
 
@@ -33,6 +33,7 @@ pub(in crate::serve) struct Settings {
     derives_snapshots: bool,
     verifies: bool,
     pub snapshot_interval: Option<Interval>,
+    pub snapshot_schedule: Option<String>,
     pub snapshot_rate_limit: Option<u64>,
     pub flush_interval: Option<Interval>,
 }
@@ -40,22 +41,84 @@ pub(in crate::serve) struct Settings {
 impl Settings {
     /// Returns `None` if the process has no `-s` for the task.
     pub fn of(config: &Config, task: &Task, host: String) -> Option<Self> {
+        // There is no `..`, so that a new setting does not compile until it is merged or declared local.
+        let Config {
+            status_addr,
+            retention,
+            keep_weekly,
+            keep_monthly,
+            keep_yearly,
+            keep_timezone,
+            copy,
+            br_backups,
+            given_flush_interval,
+            snapshot_from_archive_after,
+            snapshot_schedule,
+            // These depend on other settings, so their methods are used.
+            snapshot_interval: _,
+            snapshot_rate_limit: _,
+            verify_restore_interval: _,
+            derived: _,
+            // These concern only this process, its role or the whole cluster.
+            pd_endpoints: _,
+            source: _,
+            task_name: _,
+            allow_unsafe_version: _,
+            store_id: _,
+            store_address: _,
+            advertise_status_addr: _,
+            front_status_addr: _,
+            store_status_addr: _,
+            log_backup_addr: _,
+            advertise_log_backup_addr: _,
+            relay: _,
+            coordinator: _,
+            pause_lag_limit: _,
+            lock_standstill: _,
+            unlogged_check_interval: _,
+            claim_renewal: _,
+            job_cpu_limit: _,
+            restore_time_limit: _,
+            lag_limit: _,
+            memory_budget: _,
+            temp_path: _,
+            temp_file_quota: _,
+            log_backup: _,
+            log_sorting: _,
+            gc_driver: _,
+            security: _,
+            storage: _,
+            encryption: _,
+            restore: _,
+            is_standstill_given: _,
+            is_sorting_given: _,
+            duration_warnings: _,
+        } = config;
         config.protects(task).then(|| Settings {
             host,
-            address: Some(config.status_addr).filter(|address| address.port() != 0),
-            retention_seconds: config.retention.map(|period| period.get().as_secs()),
-            keep: [config.keep_weekly, config.keep_monthly, config.keep_yearly],
-            timezone: config.keep_timezone.clone(),
-            copy: config.copy.url.clone().map(String::from),
-            copy_retention_seconds: config.copy.retention.map(|period| period.get().as_secs()),
+            address: Some(*status_addr).filter(|address| address.port() != 0),
+            retention_seconds: retention.map(|period| period.get().as_secs()),
+            keep: [*keep_weekly, *keep_monthly, *keep_yearly],
+            timezone: keep_timezone.clone(),
+            copy: copy.url.clone().map(String::from),
+            copy_retention_seconds: copy.retention.map(|period| period.get().as_secs()),
             br_backups: br_backups_url(config).cloned().map(String::from),
-            ignores_br: config.br_backups.is_some() && br_backups_url(config).is_none(),
+            ignores_br: br_backups.is_some() && br_backups_url(config).is_none(),
             snapshot_interval: config.given_snapshot_interval(),
+            snapshot_schedule: snapshot_schedule.as_ref().map(ToString::to_string),
             snapshot_rate_limit: config.snapshot_rate(),
-            flush_interval: config.given_flush_interval,
-            derives_snapshots: config.snapshot_from_archive_after.is_some(),
+            flush_interval: *given_flush_interval,
+            derives_snapshots: snapshot_from_archive_after.is_some(),
             verifies: !config.verify_restore_interval_of(task).is_zero(),
         })
+    }
+
+    /// Identifies the process that asks for the retention period of these merged settings.
+    pub fn retention_owner(&self, own: &Settings, others: &[Settings]) -> String {
+        let mut all = [own].into_iter().chain(others);
+        let owner = all.find(|it| it.retention_seconds == self.retention_seconds);
+        let Settings { host, address, .. } = owner.unwrap_or(own);
+        address.map_or(host.clone(), |address| format!("{host} {address}"))
     }
 
     /// Returns whether the two differ only in their process.
@@ -73,22 +136,7 @@ impl Settings {
 
     /// Returns the settings that this process applies, and what it reports of all.
     pub fn merge(&self, others: &[Settings]) -> (Settings, JobSettings) {
-        let mut merged = self.clone();
-        for other in others {
-            merged.retention_seconds = merged.retention_seconds.max(other.retention_seconds);
-            merged.keep = std::array::from_fn(|unit| merged.keep[unit].max(other.keep[unit]));
-            merged.ignores_br |= other.ignores_br;
-            merged.timezone = merged.timezone.or(other.timezone.clone());
-            merged.snapshot_interval = shorter([merged.snapshot_interval, other.snapshot_interval]);
-            merged.flush_interval = shorter([merged.flush_interval, other.flush_interval]);
-            let limits = [merged.snapshot_rate_limit, other.snapshot_rate_limit];
-            merged.snapshot_rate_limit = limits.into_iter().flatten().min();
-            if other.copy == merged.copy {
-                merged.copy_retention_seconds = merged
-                    .copy_retention_seconds
-                    .max(other.copy_retention_seconds);
-            }
-        }
+        let merged = others.iter().fold(self.clone(), Settings::merged_with);
         let mut report = JobSettings {
             host: self.host.clone(),
             retention_seconds: merged.retention_seconds,
@@ -114,6 +162,31 @@ impl Settings {
             }));
         }
         (merged, report)
+    }
+
+    fn merged_with(self, other: &Settings) -> Settings {
+        let limits = [self.snapshot_rate_limit, other.snapshot_rate_limit];
+        let of_same_copy = other
+            .copy_retention_seconds
+            .filter(|_| other.copy == self.copy);
+        Settings {
+            retention_seconds: self.retention_seconds.max(other.retention_seconds),
+            keep: std::array::from_fn(|unit| self.keep[unit].max(other.keep[unit])),
+            timezone: self.timezone.or(other.timezone.clone()),
+            copy_retention_seconds: self.copy_retention_seconds.max(of_same_copy),
+            ignores_br: self.ignores_br || other.ignores_br,
+            snapshot_interval: shorter([self.snapshot_interval, other.snapshot_interval]),
+            snapshot_schedule: self.snapshot_schedule.or(other.snapshot_schedule.clone()),
+            snapshot_rate_limit: limits.into_iter().flatten().min(),
+            flush_interval: shorter([self.flush_interval, other.flush_interval]),
+            // Work that needs the credentials or the resources of the other process is reported as missing.
+            copy: self.copy,
+            br_backups: self.br_backups,
+            derives_snapshots: self.derives_snapshots,
+            verifies: self.verifies,
+            host: self.host,
+            address: self.address,
+        }
     }
 
     /// Returns the configured work that these settings do not start.
@@ -149,14 +222,17 @@ impl Settings {
     /// Each setting as users write it, with the job that it starts.
     fn flags(&self) -> Vec<(Option<Upkeep>, Option<String>)> {
         let flag = |name: &str, value: Option<String>| value.map(|value| format!("{name} {value}"));
-        let period = |name, seconds: Option<u64>| flag(name, seconds.map(JobSettings::period));
+        let period = |name, seconds: Option<u64>| flag(name, seconds.map(time::period));
         let switch = |name: &str, is_set: bool| is_set.then(|| name.to_owned());
         let mut flags = vec![
             (
                 Some(Upkeep::Retention),
                 period("--retention", self.retention_seconds),
             ),
-            (Some(Upkeep::Copy), flag("--copy-to", self.copy.clone())),
+            (
+                Some(Upkeep::Copy),
+                self.copy.as_deref().map(JobSettings::copy_setting),
+            ),
             (
                 Some(Upkeep::BrBackups),
                 flag("br-backups =", self.br_backups.clone()),
@@ -172,6 +248,10 @@ impl Settings {
             (
                 None,
                 period("--copy-retention", self.copy_retention_seconds),
+            ),
+            (
+                None,
+                flag("snapshot-schedule =", self.snapshot_schedule.clone()),
             ),
             (None, flag("--keep-timezone", self.timezone.clone())),
             (

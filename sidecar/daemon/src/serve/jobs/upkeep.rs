@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use pitr_tasks::log::job_reports::{AUDIT_JOB, COMPLETENESS_JOB, SNAPSHOT_JOB, VERIFICATION_JOB};
+use pitr_tasks::log::job_reports::{CHECK_JOB, SNAPSHOT_JOB};
 
 /// The time limit of a job that reads only metadata.
 const METADATA_LIMIT: Duration = Duration::from_secs(3600);
@@ -11,8 +11,8 @@ const DATA_LIMIT: Duration = Duration::from_secs(12 * 3600);
 
 /// The time limit of a job whose work grows with the cluster, and is sized for a day.
 const SHARED_LIMIT: Duration = Duration::from_secs(24 * 3600);
-/// The time limit of the audit, which may compare a whole cluster.
-const AUDIT_LIMIT: Duration = Duration::from_secs(8 * 24 * 3600);
+/// The time limit of the checks, which may compare a whole cluster.
+const CHECK_LIMIT: Duration = Duration::from_secs(8 * 24 * 3600);
 
 /// A background job.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -23,22 +23,12 @@ pub(super) enum Upkeep {
     Retention,
     /// The second copy.
     Copy,
-    /// The comparison of the log with the cluster.
-    Audit,
+    /// All checks of the archive.
+    Check,
     /// The search for commits that the change stream omits.
     HiddenCommits,
-    /// Test restores.
+    /// Stands for the test restores that another process was configured for.
     Verification,
-    /// The daily check of a share of the keys.
-    Rotation,
-    /// The first read of new log files.
-    LogReadBack,
-    /// The weekly read of the retained files.
-    ReadBack,
-    /// The verification of the long-term states.
-    LongTerm,
-    /// The search for gaps.
-    Completeness,
     /// Snapshots that are made from the archive.
     Snapshots,
     /// The summaries of snapshots.
@@ -78,14 +68,9 @@ impl Upkeep {
             Upkeep::ClusterSnapshots => (SNAPSHOT_JOB, DATA_LIMIT),
             Upkeep::Retention => ("retention", DATA_LIMIT),
             Upkeep::Copy => ("copy", DATA_LIMIT),
-            Upkeep::Audit => (AUDIT_JOB, AUDIT_LIMIT),
+            Upkeep::Check => (CHECK_JOB, CHECK_LIMIT),
             Upkeep::HiddenCommits => ("hidden_commits", METADATA_LIMIT),
-            Upkeep::Verification => (VERIFICATION_JOB, DATA_LIMIT),
-            Upkeep::Rotation => ("rotation", SHARED_LIMIT),
-            Upkeep::LogReadBack => ("log_read_back", DATA_LIMIT),
-            Upkeep::ReadBack => ("read_back", SHARED_LIMIT),
-            Upkeep::LongTerm => ("long_term", DATA_LIMIT),
-            Upkeep::Completeness => (COMPLETENESS_JOB, DATA_LIMIT),
+            Upkeep::Verification => ("verification", DATA_LIMIT),
             Upkeep::Snapshots => ("snapshots", DATA_LIMIT),
             Upkeep::Summaries => ("summaries", SHARED_LIMIT),
             Upkeep::Sorting => ("sorting", DATA_LIMIT),

@@ -11,109 +11,94 @@ use pitr_format::catalog::Catalog;
 use pitr_notation::time;
 use pitr_recovery_window::check_ages::{self, REREAD_AGE};
 
-use crate::host::{change_catalog, on_timeline, read_catalog};
+use super::Context;
+use super::keys::ROTATION;
+use crate::host::{change_catalog, on_timeline};
 use crate::parts::{self, Part};
-use crate::{CHECK_INTERVAL, Host, Job, Load, Routine};
+use crate::{Host, Load};
 
 /// New flushes are read up to a multiple of this, so that a restarted job finds its finished parts.
 const LOG_STEP_MS: u64 = 12 * 3600 * 1000;
 /// A flush is dated before its upload.
 const UPLOAD_MS: u64 = 3600 * 1000;
 const WEEK: Duration = Duration::from_secs(7 * 24 * 3600);
-const ROTATION: Duration = Duration::from_secs(check_ages::ROTATION_DAYS as u64 * 24 * 3600);
 /// How long an overdue snapshot is left to the audit or to the truncation that is about to deal with it.
 const GRACE: Duration = Duration::from_secs(24 * 3600);
 
-/// There are two of these jobs, so that new files do not wait for a large snapshot.
-pub struct ReadBack {
-    routine: Routine,
-    is_of_new_log: bool,
+/// Reads the log that was written since the last run. Anything older than a week is left to [`read_retained`].
+pub(super) async fn read_new_log(context: &Context<'_, impl Host>) -> Result<bool, Failure> {
+    let until = settled_flushes(context.now);
+    let read_until = context.catalog.evidence.log_read_until;
+    let after = read_until.max(until.earlier(WEEK.as_millis() as u64));
+    let start = context.catalog.start.as_ref();
+    if start.is_none_or(|start| after.max(start.start_ts) >= until) {
+        return Ok(false);
+    }
+
+    read_log(context.host, "log_read_back", (after, until)).await?;
+    change_catalog(context.host, move |catalog| {
+        catalog.evidence.log_read_until = until
+    })
+    .await?;
+    Ok(true)
 }
 
-impl ReadBack {
-    /// Reads the log that was written since its last run.
-    pub fn of_new_log(routine: Routine) -> Self {
-        ReadBack {
-            routine,
-            is_of_new_log: true,
-        }
+/// Reads the log and the snapshots whose last read is about a week old. A failure of one does not stop the others.
+pub(super) async fn read_retained(context: &Context<'_, impl Host>) -> Result<bool, Failure> {
+    let Context {
+        host,
+        now,
+        ref catalog,
+        ..
+    } = *context;
+    let Some(start) = &catalog.start else {
+        return Ok(false);
+    };
+    let is_old = |time: Ts| time::lag(now, time) >= REREAD_AGE;
+    let read_at = catalog
+        .evidence
+        .log_read_at
+        .max(start.start_ts)
+        .max(catalog.truncated_to);
+    let mut results = Vec::new();
+    if is_old(read_at) {
+        results.push(read_whole_log(host, settled_flushes(now)).await);
     }
 
-    /// Reads the older log and the snapshots.
-    pub fn of_retained_files(routine: Routine) -> Self {
-        ReadBack {
-            routine,
-            is_of_new_log: false,
-        }
-    }
-}
-
-impl<H: Host> Job<H> for ReadBack {
-    const FAILURE: &'static str = "stored files were not read back";
-
-    fn pause(&self) -> Duration {
-        CHECK_INTERVAL
-    }
-
-    async fn run(&mut self, host: &H) -> Result<(), Failure> {
-        let (catalog, now) = (read_catalog(host).await?, host.now().await?);
-        let Some(start) = catalog
-            .start
-            .as_ref()
-            .filter(|_| self.routine.cadence().reads_back)
-        else {
-            return Ok(());
-        };
-        let upkeep = &catalog.upkeep;
-        let until = Ts::compose(
-            now.earlier(UPLOAD_MS).physical_ms() / LOG_STEP_MS * LOG_STEP_MS,
-            0,
-        );
-        if self.is_of_new_log {
-            // Anything older is left to the other job.
-            let after = upkeep
-                .log_read_until
-                .max(until.earlier(WEEK.as_millis() as u64));
-            if after.max(start.start_ts) < until {
-                read_log(host, "log_read_back", (after, until)).await?;
-                change_catalog(host, move |catalog| catalog.upkeep.log_read_until = until).await?;
-            }
-            return Ok(());
-        }
-
-        let read_at = upkeep
-            .log_read_at
-            .max(start.start_ts)
-            .max(catalog.truncated_to);
-        if time::lag(now, read_at) >= REREAD_AGE {
-            let began = read_log(host, "read_back", (Ts::ZERO, until)).await?;
-            change_catalog(host, move |catalog| {
-                catalog.upkeep.log_read_at = began.min(until)
-            })
-            .await?;
-        }
-        let retention = self.routine.retention;
-        if catalog
-            .snapshots
-            .iter()
-            .all(|entry| time::lag(now, entry.at) < REREAD_AGE)
-        {
-            return Ok(());
-        }
-        for folder in on_timeline(host, Load::Metadata, move |timeline| {
+    if catalog.snapshots.iter().any(|entry| is_old(entry.at)) {
+        let retention = context.routine.retention;
+        let finding = on_timeline(host, Load::Metadata, move |timeline| {
             due_snapshots(timeline, now, retention)
-        })
-        .await?
-        {
-            let restored = |part: &SnapshotPart| recently_restored(&catalog, part, now);
+        });
+        for folder in finding.await? {
+            let restored = |part: &SnapshotPart| recently_restored(catalog, part, now);
             match read_snapshot(host, "read_back", &folder, restored).await {
                 // It was deleted meanwhile.
                 Err(failure) if failure.code == Code::NoBackupMeta => {}
-                read => report(host, read?.0),
+                read => results.push(read.map(|(found, _)| report(host, found))),
             }
         }
-        Ok(())
     }
+    let has_read = !results.is_empty();
+    results
+        .into_iter()
+        .collect::<Result<(), _>>()
+        .map(|()| has_read)
+}
+
+fn settled_flushes(now: Ts) -> Ts {
+    Ts::compose(
+        now.earlier(UPLOAD_MS).physical_ms() / LOG_STEP_MS * LOG_STEP_MS,
+        0,
+    )
+}
+
+async fn read_whole_log(host: &impl Host, until: Ts) -> Result<(), Failure> {
+    let began = read_log(host, "read_back", (Ts::ZERO, until)).await?;
+    change_catalog(host, move |catalog| {
+        catalog.evidence.log_read_at = began.min(until)
+    })
+    .await
 }
 
 async fn due_snapshots(

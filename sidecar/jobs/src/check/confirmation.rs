@@ -1,22 +1,81 @@
-//! Decides when the log has been unconfirmed for too long. The audit then reads the cluster, and fails if that does not confirm it either.
-
-use std::time::Duration;
+//! Compares all keys with the cluster when the log has been unconfirmed for too long, and fails if that does not confirm it either.
 
 use pitr_catalog::{Timeline, doubts};
 use pitr_checks::audit::newest_pending;
 use pitr_failure::{Code, Failure, advice, command};
 use pitr_format::Ts;
 use pitr_format::catalog::Catalog;
+use pitr_format::catalog::evidence::Evidence;
+use pitr_format::finding::{Finding, FindingKind};
 use pitr_notation::time;
-use pitr_recovery_window::check_ages;
+use pitr_recovery_window::check_ages::{self, MAX_UNCONFIRMED};
 use pitr_recovery_window::last_runs::{Kind, LastRun};
 
-/// Longer than the longest default `snapshot-interval`.
-const MAX_AGE: Duration = Duration::from_secs(8 * 24 * 3600);
+use super::Context;
+use super::key_parts::{self, Division};
+use crate::host::{on_timeline, read_catalog};
+use crate::{Host, Load, Part};
+
+pub(super) async fn run(context: &Context<'_, impl Host>) -> Result<bool, Failure> {
+    let host = context.host;
+    let may_read_cluster = host.cluster().is_some() && context.routine.cadence().reads_back;
+    let checkpoint = host.checkpoint().await?.filter(|_| may_read_cluster);
+    let mut confirmation = Confirmation::of(&context.catalog, checkpoint);
+    let is_due = confirmation.is_live_due();
+    if let Some(checkpoint) = checkpoint.filter(|_| is_due) {
+        compare_all_keys(host, checkpoint).await?;
+        confirmation = Confirmation::of(&read_catalog(host).await?, Some(checkpoint));
+    }
+
+    if confirmation.is_overdue() {
+        let reporting = async move |timeline| Err(confirmation.failure(&timeline).await?);
+        return on_timeline(host, Load::Metadata, reporting).await;
+    }
+    Ok(is_due)
+}
+
+/// Returns whether the step has done its work, and has failed only to report that the log is not confirmed.
+pub(super) fn is_report(failure: &Failure) -> bool {
+    failure.code == Code::LogNotProven
+}
+
+/// Records its result as that of a `verify live`. With a known defect, the log remains unconfirmed.
+async fn compare_all_keys(host: &impl Host, checkpoint: Ts) -> Result<(), Failure> {
+    let Some(Division { parts, read }) = key_parts::divide(host, checkpoint).await? else {
+        return Ok(());
+    };
+    let work = parts.into_iter().map(Part::Compare).collect();
+    let Some(checked) = key_parts::join(&key_parts::run(host, "comparison", work).await?) else {
+        return Ok(());
+    };
+
+    let at = checked.check.restored;
+    let is_its_finding = |found: &Finding| found.kind == FindingKind::Difference && found.to >= at;
+    if checked.difference.is_some()
+        && !read_catalog(host)
+            .await?
+            .findings()
+            .iter()
+            .any(is_its_finding)
+    {
+        // A recorded change explains it. The snapshot that follows is audited.
+        return Ok(());
+    }
+
+    let difference = checked
+        .difference
+        .map(|what| Failure::new(Code::ClusterDiffers, what));
+    let keys = difference.as_ref().map_or(Ok(checked.keys), Err);
+    let run = LastRun::new(Kind::Live, at, read, checked.took, keys);
+    let confirm = move |evidence: &mut Evidence| {
+        evidence.put_comparison("", "", Ts::new(checked.based_on), checked.check.compared);
+    };
+    key_parts::record(host, run, confirm).await
+}
 
 /// How far the cluster has confirmed the log.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Confirmation {
+struct Confirmation {
     /// The last confirmed point in time, or the start of the log.
     confirmed: Ts,
     /// The newest snapshot that the audit has examined, with any result.
@@ -30,38 +89,39 @@ pub(crate) struct Confirmation {
 impl Confirmation {
     /// `checkpoint` is `None` if the audit may not read the cluster. It is not the current time, because a log that has stopped has nothing
     /// new to confirm.
-    pub fn of(catalog: &Catalog, runs: &[LastRun], checkpoint: Option<Ts>) -> Self {
+    fn of(catalog: &Catalog, checkpoint: Option<Ts>) -> Self {
         if catalog.start.is_none() {
             return Confirmation::default();
         }
 
-        let live = runs.iter().find(|run| run.kind == Kind::Live);
+        let live = catalog.evidence.live.as_ref();
         Confirmation {
-            confirmed: check_ages::last_compared(catalog, runs),
-            examined: catalog.audit.examined,
+            confirmed: check_ages::last_compared(catalog),
+            examined: catalog.evidence.examined,
             is_snapshot_pending: newest_pending(catalog, Ts::MAX).is_some(),
-            compared_live: live.map_or(Ts::ZERO, |run| run.moment.ts()),
+            compared_live: live.map_or(Ts::ZERO, |run| run.moment),
             checkpoint,
         }
     }
 
     /// While the log waits for a snapshot to confirm it, only the snapshots that have not done so count.
-    pub fn is_overdue(&self) -> bool {
+    fn is_overdue(&self) -> bool {
         let until = match self.checkpoint {
             Some(checkpoint) if !self.is_snapshot_pending => checkpoint,
             _ => self.examined,
         };
-        time::lag(until, self.confirmed) >= MAX_AGE
+        time::lag(until, self.confirmed) >= MAX_UNCONFIRMED
     }
 
     /// A `verify live` that has found a difference is not repeated at once.
-    pub fn is_live_due(&self) -> bool {
-        let is_last_run_old = |checkpoint| time::lag(checkpoint, self.compared_live) >= MAX_AGE;
+    fn is_live_due(&self) -> bool {
+        let is_last_run_old =
+            |checkpoint| time::lag(checkpoint, self.compared_live) >= MAX_UNCONFIRMED;
         self.is_overdue() && self.checkpoint.is_some_and(is_last_run_old)
     }
 
     /// Returns the failure that reports an overdue confirmation, with the newest gap as its cause.
-    pub async fn failure(&self, timeline: &Timeline) -> Result<Failure, Failure> {
+    async fn failure(&self, timeline: &Timeline) -> Result<Failure, Failure> {
         let facts = timeline.inventory(None).await?.facts;
         let gaps = facts.gaps().iter().filter(|gap| gap.up_to > self.confirmed);
         let cause = match gaps.max_by_key(|gap| gap.after) {
@@ -80,7 +140,7 @@ impl Confirmation {
             .action(advice![
                 "run ",
                 command!["verify live", Cluster, Archive],
-                ", or take snapshots more often, so that no range delete or import lies between two of them"
+                ", or take snapshots more often, so that no gap or import lies between two of them"
             ]))
     }
 }
