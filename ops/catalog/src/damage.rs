@@ -97,7 +97,7 @@ impl Timeline {
         found.iter().all(|entry| catalog.damage.contains(entry))
     }
 
-    /// Omits the objects that no restore depends on, and those whose loss the listing shows by itself.
+    /// Omits the damaged objects that a restore can do without, and those that each reader finds by itself.
     async fn entries_of(&self, found: &[Damage]) -> Vec<DamagedObject> {
         let is_of_log = |damage: &Damage| damage.object.starts_with(ROOT_DIR);
         let is_of_snapshot = |damage: &Damage| {
@@ -120,7 +120,8 @@ impl Timeline {
                 let last = is_dated.then(|| last_dependent_commit(&damage.object, &metas));
                 last.flatten().or(self.info().log_max)
             } else {
-                is_of_snapshot(damage).then_some(Ts::ZERO)
+                (is_of_snapshot(damage) || damage.kind == DamageKind::Unreadable)
+                    .then_some(Ts::ZERO)
             };
             entries.extend(log_until.map(|log_until| DamagedObject {
                 object: damage.object.clone(),

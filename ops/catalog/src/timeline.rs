@@ -25,6 +25,8 @@ use crate::{base, catalog};
 #[derive(Clone)]
 pub struct Timeline {
     archive: Archive,
+    /// The storage as the caller has given it.
+    given: SharedStorage,
     ranges: Vec<RawRange>,
     /// What the catalog had, and what was found since: the archive may be read-only.
     damage: Arc<Mutex<Vec<DamagedObject>>>,
@@ -57,7 +59,7 @@ impl Timeline {
 
     /// Opens the archive again, with the same settings.
     pub async fn reopen(self) -> Result<Self, Failure> {
-        let now = Timeline::open(self.storage().clone(), self.archive.env().clone()).await?;
+        let now = Timeline::open(self.given.clone(), self.archive.env().clone()).await?;
         Ok(Timeline {
             archive: now.archive,
             damage: now.damage,
@@ -73,9 +75,16 @@ impl Timeline {
     }
 
     /// Fails if it is not known which keys the log covers.
-    pub async fn of(archive: Archive) -> Result<Self, Failure> {
+    pub async fn of(mut archive: Archive) -> Result<Self, Failure> {
         catalog::refuse_lost_ranges(&archive).await?;
+        let given = archive.storage().clone();
+        // The verdict offers the times that do without such an object, and a proof reads more objects than its restore needs.
+        if archive.catalog().damage.iter().any(|it| it.is_unreadable) {
+            let probe = ReadProbe::new(given.clone(), archive.env());
+            archive = archive.with_storage(probe);
+        }
         Ok(Timeline {
+            given,
             ranges: archive.info.logged_ranges().unwrap_or_default(),
             damage: Arc::new(Mutex::new(archive.catalog().damage.clone())),
             completeness_cache: None,

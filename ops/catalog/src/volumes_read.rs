@@ -157,16 +157,16 @@ impl VolumesRead {
         newest.map(|(id, _)| id.clone())
     }
 
-    /// Returns the path of each volume that was formatted anew, and when that first happened.
-    pub fn replacements(&self) -> Vec<(String, Ts)> {
-        let replacement = |(path, volume): (&String, &VolumeRecords)| {
+    /// Returns when a volume was first formatted anew.
+    pub fn first_replacement(&self) -> Option<Ts> {
+        let replacement = |volume: &VolumeRecords| {
             let old = volume.ids.values().min().filter(|_| volume.ids.len() > 1)?;
             // The ID of a long value is dated by the start of its transaction, and the history by the commit.
             let mut writes = volume.history.range(old..).filter(|(_, exists)| **exists);
             let (formatted, _) = writes.nth(1).or(volume.history.last_key_value())?;
-            Some((path.clone(), *formatted))
+            Some(*formatted)
         };
-        self.volumes.lock().iter().filter_map(replacement).collect()
+        self.volumes.lock().values().filter_map(replacement).min()
     }
 
     /// Fails if a volume was destroyed and formatted anew.

@@ -195,7 +195,6 @@ pub async fn check_with_key(
     };
 
     let log_until = timeline.info().log_max;
-    let of_log = checked.found.problems.clone();
     let is_log_sound = checked.found.is_sound();
     let index = Box::pin(check_index(timeline.archive(), &mut checked)).await?;
     let (archive, listed) = (
@@ -230,7 +229,10 @@ pub async fn check_with_key(
         .warnings
         .extend(repair(timeline.archive()).await?);
     let is_cleared = |path: &str| reader.damage.iter().all(|it| it.object != path);
-    Box::pin(timeline.report_reads(is_cleared, &[], &of_log, timeline.now())).await?;
+    // In one change, so that an entry which stands for many objects is never withdrawn without its successors.
+    let mut found = checked.found.problems.clone();
+    found.retain(|damage| !damage.object.starts_with(STATES_DIR));
+    Box::pin(timeline.report_reads(is_cleared, &[], &found, timeline.now())).await?;
     // Verifying needs no write access.
     match Box::pin(reader.record(&timeline, time::local_now())).await {
         Ok(_) if index.states.is_empty() => {}

@@ -318,13 +318,25 @@ async fn renew_hold(cluster: &Cluster, id: &str, at: Ts) -> Infallible {
 
 /// A random moment among all that can be restored from the archive alone.
 pub async fn random_moment(timeline: &Timeline) -> Result<Ts, Failure> {
+    let number = timeline.archive().env().random.uuid().as_u128();
+    restorable_moment(timeline, |stretches| choose(stretches, number)).await
+}
+
+/// The last of them.
+pub async fn last_moment(timeline: &Timeline) -> Result<Ts, Failure> {
+    restorable_moment(timeline, |stretches| Some(stretches.last()?.1)).await
+}
+
+async fn restorable_moment(
+    timeline: &Timeline,
+    choose: impl Fn(&[(Ts, Ts)]) -> Option<Ts>,
+) -> Result<Ts, Failure> {
     let facts = ArchiveFacts::read(timeline).await?;
     let stretches: Vec<_> = facts.window().restorable();
     let times = stretches
         .iter()
         .map(|stretch| (stretch.from.ts(), stretch.to.ts()));
-    let number = timeline.archive().env().random.uuid().as_u128();
-    if let Some(at) = choose(&times.collect::<Vec<_>>(), number) {
+    if let Some(at) = choose(&times.collect::<Vec<_>>()) {
         let facts = &facts.inventory.facts;
         let end = facts.latest_until(Ts::MAX).unwrap_or(at);
         let proven = tail::proven_end(timeline.archive(), facts, end).await?;

@@ -11,7 +11,6 @@ use pitr_archive::snapshots::Snapshot;
 use pitr_archive::snapshots::head::{Head, wanted};
 use pitr_archive::states::State;
 use pitr_archive::verdict::{self, Cause, Facts, Purpose};
-use pitr_catalog::findings;
 use pitr_catalog::meanwhile::Watch;
 use pitr_catalog::snapshot_folders::{folder_of, list_path};
 use pitr_catalog::states::examination;
@@ -19,7 +18,7 @@ use pitr_catalog::volumes_read::VolumesRead;
 use pitr_catalog::{Timeline, summary};
 use pitr_failure::restore::{restore_failure, stopped};
 use pitr_failure::{Code, Failure, NextCommand, advice, command};
-use pitr_format::finding::{Finding, FindingKind};
+use pitr_format::catalog::{Catalog, UnloggedChange, UnloggedKind};
 use pitr_format::object_name::ROOT_DIR;
 use pitr_format::{EncodedRange, RawRange, Ts};
 use pitr_notation::{ranges, time};
@@ -34,7 +33,6 @@ use pitr_restore_worker::{Env, Plan, Progress, RestoreError, RestoreOptions};
 use pitr_storage::SharedStorage;
 use pitr_tikv::cluster::raw_keys::RawKeys;
 use pitr_tikv::cluster::{Cluster, scan};
-use pitr_volume::ranges::Mark;
 
 use crate::completeness::proof::LogProof;
 use crate::request::{RequestedTime, VolumeRename};
@@ -464,7 +462,7 @@ impl CheckedState {
         })
     }
 
-    /// `juicefs destroy` deletes a range, and nobody may have noticed that. The finding lets the verdict know it, and causes a snapshot.
+    /// `juicefs destroy` deletes a range, and nobody may have noticed that. Once it is recorded, the verdict knows it, and a snapshot follows.
     async fn report_replaced_volumes(&self) -> Result<(), Failure> {
         let Some(origin) = self
             .provenance
@@ -479,17 +477,16 @@ impl CheckedState {
             return Ok(());
         }
 
-        let detail = "a JuiceFS volume was destroyed and formatted anew, which bypasses the log";
-        let mut found = Vec::new();
-        for (path, at) in self.volumes.replacements() {
-            let path = self.volume.as_ref().map_or(&path, |volume| &volume.from);
-            let finding = Finding::new(FindingKind::Difference, (at.prev(), at), detail);
-            found.push(finding.of_keys(ranges::of_key(&Mark::Setting.key_of(path))));
-        }
-        origin
-            .timeline
-            .record_finding(|catalog| findings::put(catalog, &found))
-            .await
+        let Some(at) = self.volumes.first_replacement() else {
+            return Ok(());
+        };
+        let change = UnloggedChange {
+            kind: UnloggedKind::RangeDelete,
+            from: at.prev(),
+            to: at,
+        };
+        let add = |catalog: &mut Catalog| catalog.put_unlogged(change);
+        origin.timeline.record_finding(add).await
     }
 
     /// Explains why it could not be read, and records a damaged object. Later readers avoid a damaged snapshot.

@@ -10,7 +10,7 @@ use pitr_failure::Failure;
 use pitr_format::Ts;
 use pitr_format::catalog::evidence::Listing;
 use pitr_format::catalog::upkeep::Cadence;
-use pitr_format::catalog::{Catalog, DamagedObject};
+use pitr_format::catalog::{Catalog, DamagedObject, UnloggedKind};
 use pitr_format::finding::Finding;
 use pitr_notation::time::{self, Schedule};
 use pitr_snapshots::{due, request};
@@ -96,6 +96,8 @@ struct RecordedLosses {
     /// The end of the newest interval that has no seal.
     unsealed_until: Option<Ts>,
     findings: Vec<Finding>,
+    /// The end of the newest range delete. One that a reader has found comes without a request in PD.
+    range_delete: Option<Ts>,
     /// The point in time of a failed test restore of the latest state.
     failed_restore: Option<Ts>,
 }
@@ -103,10 +105,15 @@ struct RecordedLosses {
 impl RecordedLosses {
     fn of(catalog: &Catalog) -> Self {
         let evidence = &catalog.evidence;
+        let range_deletes = catalog
+            .unlogged
+            .iter()
+            .filter(|it| it.kind == UnloggedKind::RangeDelete);
         RecordedLosses {
             damage: catalog.damage.clone(),
             missing: evidence.listing.iter().flat_map(Listing::missing).collect(),
             findings: catalog.findings().to_vec(),
+            range_delete: range_deletes.map(|change| change.to).max(),
             unsealed_until: catalog.seals.uncounted.iter().map(|times| times.to).max(),
             failed_restore: evidence.failed_restore().map(|run| run.moment),
         }

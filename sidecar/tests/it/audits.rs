@@ -4,8 +4,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use pitr_catalog::catalog;
 use pitr_cluster::kv::KvClient;
-use pitr_format::catalog::CATALOG_DIR;
+use pitr_format::catalog::{CATALOG_DIR, Catalog, UnloggedChange, UnloggedKind};
 use pitr_format::key::append_encoded;
 use pitr_format::{Ts, tidb_keys};
 use pitr_notation::time;
@@ -86,6 +87,15 @@ impl Protected {
             self.cluster.wait_checkpoint(self.client.now());
             holds(&self.task())
         });
+    }
+
+    fn record(&self, change: impl Fn(&mut Catalog)) {
+        let storage = pitr_storage::open_url(&self.archive.url()).unwrap();
+        let recording = async { catalog::record(&catalog::open(&storage).await?, change).await };
+        tokio::runtime::Runtime::new()
+            .unwrap()
+            .block_on(recording)
+            .unwrap();
     }
 
     fn verify(&self, at: Ts) -> Ran {
@@ -328,8 +338,7 @@ fn a_range_delete_after_the_compared_time_leaves_that_time_restorable() {
     scene.client.put(b"logged", b"1");
     let before = scene.client.now();
     scene.cluster.wait_checkpoint(scene.client.now());
-    let delete = |pd| async move { KvClient::new(pd).delete_range("a".into(), "b".into()).await };
-    scene.client.ask(delete).unwrap();
+    delete_range(&scene, "a", "b");
 
     let (at, url) = (before.to_string(), scene.archive.url());
     let live = scene
@@ -346,6 +355,100 @@ fn a_range_delete_after_the_compared_time_leaves_that_time_restorable() {
             .to_string()
             .contains("differ from the cluster"),
         "{verified}"
+    );
+    scene.sidecar.stop();
+}
+
+fn delete_range(scene: &Protected, start: &'static str, end: &'static str) {
+    let delete = |pd| async move {
+        KvClient::new(pd)
+            .delete_range(start.into(), end.into())
+            .await
+    };
+    scene.client.ask(delete).unwrap();
+}
+
+#[test]
+fn a_range_delete_of_other_keys_does_not_hide_commits_from_the_audit() {
+    let scene = Protected::start_after("", |client| {
+        client.put(b"m", b"m");
+    });
+    let sound = scene.client.now();
+    scene.hidden.put(b"y", b"hidden");
+    let lost = scene.client.now();
+    scene.cluster.wait_checkpoint(lost);
+    delete_range(&scene, "a", "b");
+    let change = UnloggedChange {
+        kind: UnloggedKind::RangeDelete,
+        from: lost,
+        to: scene.client.now(),
+    };
+    scene.record(|catalog| catalog.put_unlogged(change));
+    scene.snapshot();
+
+    scene.wait_for("the difference is found", |task| {
+        task["difference"].is_string()
+    });
+    scene
+        .verify(lost)
+        .fails_with(23, &["differ from the cluster"]);
+    // The range delete explains its own keys.
+    let (at, url) = (sound.to_string(), scene.archive.url());
+    tikv_pitr(&["scan", "--json", "--prefix", "a", "--at", &at, "-s", &url]).json();
+    scene.sidecar.stop();
+}
+
+#[test]
+fn differences_that_a_comparison_has_recorded_first_count_as_repeated() {
+    let scene = Protected::start("");
+    let url = scene.archive.url();
+    for key in [b"a1", b"a2"] {
+        scene.hidden.delete(key);
+        scene.cluster.wait_checkpoint(scene.client.now());
+        scene
+            .cluster
+            .run(&["verify", "live", "-s", &url])
+            .fails_with(20, &["differs"]);
+        let exposing = scene.snapshot();
+        scene.wait_for("the audit", |_| {
+            scene.archive.evidence().examined.get() >= exposing
+        });
+    }
+
+    scene.sidecar.stop();
+    assert!(scene.archive.evidence().differed_again > Ts::ZERO);
+}
+
+#[test]
+fn a_difference_of_a_long_term_state_does_not_count_against_the_log() {
+    let scene = Protected::start("");
+    let url = scene.archive.url();
+    scene.cluster.wait_checkpoint(scene.client.now());
+    tikv_pitr(&["keep", "named", "--only", "--json", "-s", &url]).json();
+    delete_range(&scene, "a", "b");
+    let after = scene.snapshot();
+    scene.cluster.wait_checkpoint(scene.client.now());
+    scene.record(|catalog| catalog.evidence.examined = Ts::new(after));
+    tikv_pitr(&[
+        "log",
+        "truncate",
+        "--until",
+        &format!("0{after}"),
+        "--yes",
+        "--json",
+        "-s",
+        &url,
+    ])
+    .json();
+
+    let live = scene
+        .cluster
+        .run(&["verify", "live", "--at", "named", "-s", &url]);
+    live.fails_with(20, &["10 of the keys"]);
+    let task = scene.task();
+    assert!(
+        task["difference"].is_null() && task["verdict"]["defect"].is_null(),
+        "{task}"
     );
     scene.sidecar.stop();
 }

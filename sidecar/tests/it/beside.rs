@@ -345,12 +345,15 @@ fn a_volume_that_was_destroyed_and_formatted_anew_needs_a_word_from_the_operator
         .client
         .put(b"a\xFDsetting", br#"{"Name":"a","UUID":"another"}"#);
     living.source.wait_checkpoint(living.client.now());
+    living.sidecar.stop();
     let (empty, ran) = restore_all(&living.archive);
     ran.fails_with(11, &["PITR1515", "\\\"a\\\""]);
     let url = living.archive.url();
     // A snapshot would have the files of both for ever.
     tikv_pitr(&["snapshot", "create", "--from-archive", "-s", &url, "--json"])
-        .fails_with(11, &["PITR1515"]);
+        .fails_with(11, &["a range of keys was deleted"]);
+    let status = living.source.log_status();
+    assert_eq!(status["tasks"][0]["verdict"]["defect"]["grade"], "inexact");
     let verb = [
         "restore",
         "point",
@@ -359,8 +362,7 @@ fn a_volume_that_was_destroyed_and_formatted_anew_needs_a_word_from_the_operator
         "--json",
         "--accept-destroyed",
     ];
-    assert_eq!(empty.run(&verb).json()["verified"], true);
-    living.sidecar.stop();
+    assert_eq!(empty.run(&verb).json()["verified"], false);
 }
 
 #[test]

@@ -191,7 +191,7 @@ fn a_log_that_no_snapshot_has_confirmed_for_eight_days_is_overdue() {
     // It is not compared, because no other one precedes it.
     cluster.run(&["snapshot", "create", "--json"]).json();
 
-    let overdue = "the job audit is overdue: PITR1704: the cluster has not confirmed the log";
+    let overdue = "the job check is overdue: PITR1704: the cluster has not confirmed the log";
     wait_until("the page has the overdue job", || {
         advance(61);
         serve.page("/").contains(overdue)
@@ -245,7 +245,7 @@ fn every_log_is_checked_unless_that_is_turned_off() {
     let configured = Sidecar::start(&cluster);
     wait_until("the log is checked", || {
         let text = cluster.run(&["status", "--verbose"]).stdout;
-        text.contains("completeness: ") && !text.contains("nothing checks")
+        text.contains("check: ") && !text.contains("nothing checks")
     });
     configured.stop();
 }

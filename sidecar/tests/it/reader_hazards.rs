@@ -216,7 +216,12 @@ fn keys_that_bypassed_the_log_are_refused() {
 fn a_volume_that_was_destroyed_and_formatted_again_is_refused() {
     let hazard = |archive: &mut Modelled| archive.put(SETTING, br#"{"Name":"a","UUID":"second"}"#);
     // It shows each version with its time, so those of the two volumes are not mixed up.
-    assert_readers_agree(hazard, &Expected::Refusal("PITR1515"), &["history"]);
+    // The first reader records the range delete, for which a snapshot from the archive has its own error.
+    assert_readers_agree(
+        hazard,
+        &Expected::Refusal("PITR1515"),
+        &["history", "snapshot create"],
+    );
 }
 
 #[test]

@@ -113,6 +113,13 @@ impl Archive {
         })
     }
 
+    /// Returns the same archive behind a wrapper of its storage.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_storage(self, storage: SharedStorage) -> Archive {
+        Archive { storage, ..self }
+    }
+
     /// Makes plans read the log files instead of their sorted parts, which would hide damage in them.
     pub fn ignore_sorted_parts(&mut self) {
         self.reads_sorted_parts = false;

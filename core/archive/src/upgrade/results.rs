@@ -4,9 +4,8 @@ use bytes::Bytes;
 use pitr_format::Ts;
 use pitr_format::catalog::evidence::{Listing, Run};
 use pitr_format::catalog::{Catalog, DamagedObject, MAX_DAMAGED_OBJECTS, SEVERAL_OF_LOG};
+use pitr_format::object_name::SNAPSHOTS_DIR;
 use serde::Deserialize;
-
-use crate::snapshots::folders;
 
 pub(super) const LISTING: &str = "tikv-pitr/last-proof.json";
 pub(super) const RESTORE: &str = "tikv-pitr/last-verify-restore.json";
@@ -51,7 +50,9 @@ pub(super) fn adopt_listing(catalog: &mut Catalog, bytes: Option<Bytes>) {
 
     for at in stored.damaged_snapshots.into_iter().map(Ts::new) {
         let entry = catalog.snapshots.iter().find(|entry| entry.at == at);
-        let folder = entry.map_or(folders::of_whole(at), |entry| entry.folder.clone());
+        let folder = entry.map_or(format!("{SNAPSHOTS_DIR}{at}/"), |entry| {
+            entry.folder.clone()
+        });
         let uses = entry.map_or(&[][..], |entry| &entry.uses);
         let is_of_it = |known: &DamagedObject| {
             (uses.iter().chain([&folder])).any(|folder| known.object.starts_with(folder))

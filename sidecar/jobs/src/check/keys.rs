@@ -177,7 +177,15 @@ async fn check(
     }
 
     let parts = share.parts.clone();
+    // Keys that are not exact give no run that could replace the failed one, although their restore has worked.
+    let outdated =
+        failed.filter(|run| run.share_percent.is_some() || key_parts::is_retest_due(catalog, end));
+    let outdated = outdated.filter(|_| is_shown).cloned();
     change_catalog(host, move |catalog| {
+        catalog
+            .evidence
+            .restore
+            .take_if(|run| outdated.as_ref() == Some(run));
         put_results(&mut catalog.evidence, &parts, &results, end);
         note_read_snapshot(catalog);
     })

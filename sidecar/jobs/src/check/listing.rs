@@ -31,16 +31,20 @@ pub(super) struct Schedule {
 impl Schedule {
     pub async fn run(&mut self, context: &Context<'_, impl Host>) -> Result<bool, Failure> {
         let Context { host, now, .. } = *context;
-        // Before the first flush, there is nothing to prove.
-        let is_first = self.whole.is_zero();
-        if time::lag(now, self.latest) < LATEST_INTERVAL
-            || (is_first && !has_checkpoint(host).await?)
-        {
+        if time::lag(now, self.latest) < LATEST_INTERVAL {
             return Ok(false);
         }
+        // Before the first flush, there is nothing to prove.
+        let Some(checkpoint) = host.checkpoint().await? else {
+            return Ok(false);
+        };
         retry_unreadable(context).await?;
 
-        let is_whole = time::lag(now, self.whole) >= WHOLE_INTERVAL;
+        // A log that had stopped may have caught up since the last check.
+        let listing = context.catalog.evidence.listing.as_ref();
+        let is_behind = listing
+            .is_some_and(|it| time::lag(checkpoint, it.checked_until()) >= 2 * WHOLE_INTERVAL);
+        let is_whole = is_behind || time::lag(now, self.whole) >= WHOLE_INTERVAL;
         let finding = on_timeline(host, Load::Data, move |timeline| {
             find_gaps(timeline, is_whole)
         });
@@ -58,10 +62,6 @@ impl Schedule {
         }
         Ok(true)
     }
-}
-
-async fn has_checkpoint(host: &impl Host) -> Result<bool, Failure> {
-    Ok(host.checkpoint().await?.is_some())
 }
 
 /// Both checks record what they find.

@@ -62,11 +62,12 @@ fn is_recent(last: Ts, now: Ts, interval: Duration) -> bool {
 async fn verify(mut timeline: Timeline, is_of_latest: bool) -> Result<(), Failure> {
     // BR and restores to other times need the log files.
     timeline.ignore_sorted_parts();
-    let mut when = When::default();
-    if !is_of_latest {
-        let drawn = pitr_checks::random_moment(&timeline).await?;
-        when = When::at(Box::pin(lost_meta::time_to_verify(&timeline, drawn)).await?);
-    }
+    let drawn = if is_of_latest {
+        pitr_checks::last_moment(&timeline).await?
+    } else {
+        pitr_checks::random_moment(&timeline).await?
+    };
+    let when = When::at(Box::pin(lost_meta::time_to_verify(&timeline, drawn)).await?);
     let temp_dir = timeline.temp_dir.clone().unwrap_or_default();
     pitr_checks::run(
         LogSource::at(timeline, when),
