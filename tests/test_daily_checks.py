@@ -6,7 +6,7 @@ import unittest
 from harness.import_client import encode_key
 from harness.job_tests import WithCluster, flip_bit
 from harness.months import DAY_SECONDS
-from harness.protected_cluster import CONFIRMED, SUMMARIZED, TABLE, TAKEN
+from harness.protected_cluster import CONFIRMED, SMALL_STEP, SUMMARIZED, TABLE, TAKEN
 from harness.tidb_imitation import commit_unlogged, row_key, row_value
 from harness.workplace import end
 
@@ -122,6 +122,24 @@ class Checks(WithCluster):
         it.bucket.unreadable = set()
         self.wait_for_job("the repeated audit", lambda: not self.catalog()["findings"])
         self.assertEqual((self.catalog()["damage"], self.verify(between).returncode), ([], 0))
+
+    def test_a_snapshot_that_is_unreadable_at_its_audit_is_audited_when_it_is_back(self) -> None:
+        it = self.it
+        it.expects_errors = True
+        it.load(20, 1, 1000, 250)
+        it.protect()
+        self.wait_for_job("the summary and the first share", lambda: it.logged(SUMMARIZED) and self.shares())
+        end(it.serve, signal.SIGTERM)
+        known = it.bucket.contents("bases/")
+        it.take_snapshot()
+        it.bucket.unreadable = {path for path in it.bucket.contents("bases/") if path.endswith("write.sst") and path not in known}
+        it.bucket.refuses_snapshots = True
+        it.start_serve()
+        self.wait_for_job("the damage", lambda: self.catalog().get("damage"))
+        it.step(SMALL_STEP)
+
+        it.bucket.unreadable = set()
+        self.wait_for_job("the audit", lambda: it.logged(CONFIRMED))
 
     def test_an_unreadable_old_snapshot_stops_neither_audits_nor_retention(self) -> None:
         it = self.it

@@ -13,7 +13,7 @@ from harness.standby import Standby
 from harness.txn_client import TxnClient
 
 MARKER = "tikv-pitr/holds/format=2.json"
-SUPERSEDED = "holds", "ingested", "findings", "catalog-additions"
+SUPERSEDED = "holds", "ingested", "findings", "catalog-additions", "last-proof.json", "last-verify-restore.json"
 
 
 def superseded_objects(archive: pathlib.Path) -> list[str]:

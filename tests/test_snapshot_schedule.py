@@ -62,6 +62,7 @@ class Schedule(WithCluster):
         self.wait_for_job("the log continues", lambda: checkpoint(it.bucket) >= stalled)
         self.assertEqual([path for path in it.bucket.contents(first["folder"]) if path.endswith(".sst")], [])
         it.bucket.quota = None
+        self.wait_for_job("the stored period", lambda: self.catalog()["promises"]["retention_seconds"] == DAY_SECONDS)
         it.check_restores()
 
     def test_a_shorter_period_deletes_nothing_until_the_command_of_status_confirms_it(self) -> None:

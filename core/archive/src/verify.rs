@@ -337,10 +337,11 @@ impl Check {
                 return Ok(None);
             };
             if let Some(original) = original {
-                if let Some(what) = self.copies.compare(&meta.path, &original).await {
-                    self.report.warnings.push(what);
-                    self.report.unlike_index.push(meta.path.clone());
+                let difference = self.copies.compare(&meta.path, &original).await;
+                if difference.is_some() || original.lacks_note {
+                    self.report.suspect_metas.push(meta.path.clone());
                 }
+                self.report.warnings.extend(difference);
             }
             self.report.metas += 1;
             let reads = meta.content.and_then(|content| {

@@ -11,6 +11,7 @@ use std::path::Path;
 use bytes::Bytes;
 use futures::future::try_join_all;
 use pitr_archive::inventory::Inventory;
+use pitr_archive::snapshots::SnapshotState;
 use pitr_archive::verdict::{Facts, Origin};
 use pitr_catalog::{Timeline, base, catalog, findings};
 use pitr_failure::{Code, Exit, Failure};
@@ -60,8 +61,14 @@ pub async fn plan_next(
 ) -> Result<Option<Plan>, Failure> {
     let inventory = timeline.inventory(None).await?;
     let Some(snapshot) = next_snapshot(timeline, &inventory, settled) else {
-        // Those that are left cannot be used.
-        if let Some(newest) = newest_pending(timeline.archive().catalog(), settled) {
+        // Those that are left cannot be used. One that is damaged may be repaired, and then ends a log that nothing has compared.
+        let may_return = |at: &Ts| {
+            let mut snapshots = inventory.snapshots.iter().filter(|it| it.at == *at);
+            snapshots.any(|it| it.damage().is_some() || it.state == SnapshotState::Vanished)
+        };
+        if let Some(newest) =
+            newest_pending(timeline.archive().catalog(), settled).filter(|at| !may_return(at))
+        {
             let skip = |catalog: &mut Catalog| {
                 catalog.evidence.examined = catalog.evidence.examined.max(newest)
             };
@@ -224,15 +231,18 @@ impl Plan {
     ) -> Result<(), Failure> {
         let at = self.snapshot.at;
         let change = |catalog: &mut Catalog| {
-            if !judgment
+            // An earlier attempt may have lacked an object. Later audits do not confirm what it has left unproven.
+            let is_earlier = |it: &Finding| it.kind == FindingKind::Uncompared && it.to == at;
+            let earlier = catalog.findings().iter().filter(|it| is_earlier(it));
+            let unproven_since = earlier.map(|it| it.from).min();
+            let has_failed = judgment
                 .unproven
                 .iter()
-                .any(|(keys, _)| *keys == Default::default())
-            {
-                // An earlier attempt may have lacked an object.
-                catalog.retain_findings(|it| it.kind != FindingKind::Uncompared || it.to != at);
+                .any(|(keys, _)| *keys == Default::default());
+            if unproven_since.is_none() || !has_failed {
+                catalog.retain_findings(|it| !is_earlier(it));
+                findings::put(catalog, &self.unproven(catalog, judgment, unproven_since));
             }
-            findings::put(catalog, &self.unproven(catalog, judgment));
             match &judgment.outcome {
                 Outcome::Confirmed => catalog.evidence.confirm(at),
                 Outcome::Differs(found) => findings::put(catalog, found),
@@ -252,7 +262,7 @@ impl Plan {
     }
 
     /// Nothing can compare the log later, because the cluster has only newer data. So it is unproven from the last comparison of each key.
-    fn unproven(&self, catalog: &Catalog, judgment: &Judgment) -> Vec<Finding> {
+    fn unproven(&self, catalog: &Catalog, judgment: &Judgment, since: Option<Ts>) -> Vec<Finding> {
         let at = self.snapshot.at;
         let mut found: Vec<Finding> = Vec::new();
         for ((start, end), reason) in &judgment.unproven {
@@ -270,6 +280,7 @@ impl Plan {
                     [start, end].map(|key| Bytes::from(hex::decode(key).unwrap_or_default()));
                 let keys = (start, end);
                 let from = self.after.unwrap_or(at).max(last_compared(catalog, &keys));
+                let from = since.unwrap_or(from);
                 match found.last_mut() {
                     _ if from >= at => {}
                     Some(last) if last.from == from && last.end == keys.0 => last.end = keys.1,

@@ -162,9 +162,9 @@ pub async fn check_with_key(
     };
     let of_log = |done, total| progress(Stage::Log(done, total));
     checked.found = verify_objects(&archive, &VerifyOptions::default(), &of_log).await?;
-    // The proof below reads their copies, so it would not see a damaged note or a broken seal.
-    let unlike_index = std::mem::take(&mut checked.found.unlike_index);
-    for damage in check_flushes(&archive, unlike_index).await? {
+    // The proof below may read their copies, and tolerates a missing note that a copy of the archive refuses.
+    let suspect_metas = std::mem::take(&mut checked.found.suspect_metas);
+    for damage in check_flushes(&archive, suspect_metas).await? {
         if checked
             .found
             .problems

@@ -69,7 +69,7 @@ pub struct Copier {
 /// check for gaps, which can tell a loss from a truncation.
 async fn report_to_source(source: &Archive, damage: &[Damage]) -> Result<(), Failure> {
     let mut found = Vec::new();
-    for damage in damage {
+    for damage in damage.iter().take(MAX_NAMED) {
         let object = &damage.object;
         if !source.catalog().is_damaged(object)
             && !object.starts_with(STATES_DIR)
@@ -321,6 +321,14 @@ impl Copier {
     async fn copy_snapshots(&self) -> Result<Vec<Damage>, Failure> {
         self.begin().await?;
         let mut damage = snapshots::copy_all(&self.transfer).await?;
+        if !damage.is_empty() {
+            let source = Archive::open(
+                self.transfer.from.clone(),
+                self.transfer.options.env.clone(),
+            )
+            .await?;
+            Box::pin(report_to_source(&source, &damage)).await?;
+        }
 
         let has_copied = Box::pin(states::copy_all(&self.transfer, &mut damage)).await?;
         if has_copied {
@@ -354,6 +362,7 @@ impl Copier {
         mut damage: Vec<Damage>,
     ) -> Result<CopyReport, Failure> {
         let transfer = &self.transfer;
+        let known_damage = damage.len();
         let is_full = self
             .next_full_pass
             .lock()
@@ -381,8 +390,9 @@ impl Copier {
             *self.next_full_pass.lock() = Some(start.began + FULL_PASS_INTERVAL * intervals as u32);
         }
         damage.extend(pass.damage);
+        // The caller may have found the others long ago, and they may have been repaired since.
+        Box::pin(report_to_source(&pair.source, &damage[known_damage..])).await?;
         damage.truncate(MAX_NAMED);
-        Box::pin(report_to_source(&pair.source, &damage)).await?;
         let timeline = self.timeline().await?;
         let facts = ArchiveFacts::read(&timeline).await?;
         let restorable = facts.window().restorable();

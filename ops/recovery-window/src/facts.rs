@@ -49,6 +49,10 @@ impl ArchiveFacts {
         let confirmed = last_runs::last_confirmed(catalog);
         facts.state.confirmed_at = (!confirmed.is_zero()).then(|| time::show(confirmed));
         facts.state.oldest_checks = OldestChecks::of(catalog, &facts.inventory);
+        facts.state.keeps_failing_restore = catalog.evidence.failed_restore().is_some_and(|run| {
+            let mut snapshots = catalog.snapshots.iter();
+            snapshots.any(|it| run.failing_since < Some(it.at.get()) && it.at <= run.moment)
+        });
         facts.state.late_check = LateCheck::of(catalog, &facts.inventory);
         let copies = catalog.promises.copies.iter();
         let of_serve = copies.filter(|(_, copy)| copy.by_serve);

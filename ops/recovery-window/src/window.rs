@@ -54,6 +54,9 @@ pub struct ArchiveState {
     /// The oldest results of the periodic checks. Absent if no `serve` reads the archive back.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub oldest_checks: Option<OldestChecks>,
+    /// Whether the latest state has failed its test restore again after a snapshot, so that a newer one is no proof of a cure.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub keeps_failing_restore: bool,
     /// The check whose last result is older than `serve` promises, if there is one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub late_check: Option<LateCheck>,

@@ -402,7 +402,27 @@ fn below(storage: StorageBackend, folder: &str) -> StorageBackend {
 
 #[cfg(test)]
 mod tests {
+    use pitr_format::catalog::KnownStates;
+
     use super::*;
+
+    #[test]
+    fn the_next_period_that_gets_a_state_ends_in_the_zone_of_the_policy() {
+        let now: jiff::Timestamp = "2027-01-28T23:00:00Z".parse().unwrap();
+        let hours_left = |counts| {
+            let mut catalog = Catalog::default();
+            catalog.long_term = Some(KnownStates {
+                counts,
+                timezone: "Europe/Berlin".to_owned(),
+                ..KnownStates::default()
+            });
+            let left = time_to_period_end(&catalog, Ts::compose(now.as_millisecond() as u64, 0));
+            left.map(|left| left.as_secs() / 3600)
+        };
+
+        assert_eq!(hours_left([0, 12, 7]), Some(72));
+        assert_eq!(hours_left([0; 3]), None);
+    }
 
     #[test]
     fn a_folder_of_a_storage_is_a_storage() {

@@ -13,20 +13,23 @@ use crate::host::on_timeline;
 use crate::{Host, Load};
 
 /// A storage that has no room for this is full.
-const PROBE_BYTES: usize = 1 << 20;
+const PROBE_BYTES: usize = 256 << 10;
 const PROBE: &str = "tikv-pitr/speed-test-space";
 
 /// Stores a longer period, and fails for a shorter one, unless the process that has asked for the stored one now frees a full storage.
+/// `may_shorten` remembers that, because the period can be stored only once there is room again.
 pub(crate) async fn store_period(
     host: &impl Host,
     catalog: &Catalog,
     period: Duration,
     owner: &str,
+    may_shorten: &mut bool,
 ) -> Result<(), Failure> {
     let promises = &catalog.promises;
     let is_stored =
         promises.retention_seconds == Some(period.as_secs()) && promises.retention_owner == owner;
     if is_stored {
+        *may_shorten = false;
         return Ok(());
     }
 
@@ -34,7 +37,8 @@ pub(crate) async fn store_period(
     if let Err(refusal) = stored_period::require_kept(catalog, period, &storage.uri()) {
         // The catalog of format 1 has no owner.
         let is_owner = ["", owner].contains(&promises.retention_owner.as_str());
-        if !is_owner || !is_full(&storage).await? {
+        *may_shorten = is_owner && (*may_shorten || is_full(&storage).await?);
+        if !*may_shorten {
             return Err(refusal);
         }
         tracing::warn!(
@@ -50,7 +54,7 @@ pub(crate) async fn store_period(
     .await
 }
 
-async fn is_full(storage: &SharedStorage) -> Result<bool, Failure> {
+pub(crate) async fn is_full(storage: &SharedStorage) -> Result<bool, Failure> {
     match storage.put(PROBE, vec![0; PROBE_BYTES].into()).await {
         Err(error) if error.kind == StorageErrorKind::NoSpace => Ok(true),
         written => {

@@ -40,6 +40,8 @@ pub struct RetentionJob {
     owner: String,
     /// The last run has failed for want of a command.
     awaits_user: bool,
+    /// The period is shorter than the stored one, and applies because the storage was full.
+    frees_storage: bool,
     /// Everything before this snapshot is deleted, so there is nothing to plan until the next one is old enough.
     deleted_before: Option<Ts>,
 }
@@ -57,6 +59,7 @@ impl RetentionJob {
             routine: Routine::default(),
             owner: String::new(),
             awaits_user: false,
+            frees_storage: false,
             deleted_before: None,
         }
     }
@@ -71,6 +74,17 @@ impl RetentionJob {
     #[must_use]
     pub fn with_owner(self, owner: String) -> Self {
         RetentionJob { owner, ..self }
+    }
+
+    async fn store_period(&mut self, host: &impl Host, catalog: &Catalog) -> Result<(), Failure> {
+        promises::store_period(
+            host,
+            catalog,
+            self.period,
+            &self.owner,
+            &mut self.frees_storage,
+        )
+        .await
     }
 
     async fn expire(&self, host: &impl Host, expiry: Expiry) -> Result<Expired, Failure> {
@@ -149,7 +163,7 @@ impl<H: Host> Job<H> for RetentionJob {
         require_deletions(&storage).await?;
 
         let (catalog, now) = (read_catalog(host).await?, host.now().await?);
-        let promised = promises::store_period(host, &catalog, self.period, &self.owner).await;
+        let promised = self.store_period(host, &catalog).await;
         let allowed = promised.and(promises::require_no_lost_pins(&catalog, &storage.uri()));
         self.awaits_user = allowed
             .as_ref()
@@ -161,8 +175,10 @@ impl<H: Host> Job<H> for RetentionJob {
         let known_checkpoint = host.checkpoint().await?;
         let is_log_running = known_checkpoint.is_some_and(|at| time::lag(now, at) < MAX_INTERVAL);
         // On a full storage, the snapshot or the audit for which expired data waits needs the space of that data. Stores report this in
-        // many ways, so the error is not examined.
-        let can_wait = is_log_running || !host.do_snapshots_or_checks_fail();
+        // many ways, so any failure ends the wait too.
+        let is_full = self.frees_storage
+            || (!is_log_running && promises::is_full(&storage).await == Ok(true));
+        let can_wait = !is_full && (is_log_running || !host.do_snapshots_or_checks_fail());
         let mut expiry = Expiry {
             period: self.period,
             known_checkpoint,
@@ -170,7 +186,7 @@ impl<H: Host> Job<H> for RetentionJob {
             safeguards: Safeguards {
                 two_snapshots: is_by_need && can_wait,
                 pending_audit: self.routine.audits && can_wait,
-                failed_restore: self.routine.cadence().reads_back && can_wait,
+                failed_restore: self.routine.cadence().reads_back && !is_full,
             },
             intact: Some(audited.unwrap_or_default()),
         };
@@ -188,6 +204,9 @@ impl<H: Host> Job<H> for RetentionJob {
             require_recent(time::lag(now, began), &folder)?;
             expiry.intact = Some(vec![(folder, Duration::ZERO)]);
             expired = self.expire(host, expiry).await?;
+        }
+        if self.frees_storage {
+            self.store_period(host, &read_catalog(host).await?).await?;
         }
         self.deleted_before = expired.deleted_before;
         self.pause = MAX_INTERVAL.min(self.period / RUNS_PER_PERIOD);

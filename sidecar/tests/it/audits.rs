@@ -394,29 +394,32 @@ fn a_range_delete_of_other_keys_does_not_hide_commits_from_the_audit() {
         .fails_with(23, &["differ from the cluster"]);
     // The range delete explains its own keys.
     let (at, url) = (sound.to_string(), scene.archive.url());
-    tikv_pitr(&["scan", "--json", "--prefix", "a", "--at", &at, "-s", &url]).json();
+    let scanned = tikv_pitr(&["scan", "--prefix", "a", "--at", &at, "-s", &url]);
+    assert_eq!(scanned.code, 0, "{}", scanned.stderr);
+    assert!(scene.task()["difference"].to_string().contains("in 1 key,"));
     scene.sidecar.stop();
 }
 
 #[test]
 fn differences_that_a_comparison_has_recorded_first_count_as_repeated() {
-    let scene = Protected::start("");
+    // With a fixed schedule, no daily comparison confirms the log between the two.
+    let scene = Protected::start("snapshot-interval = \"30d\"");
     let url = scene.archive.url();
     for key in [b"a1", b"a2"] {
         scene.hidden.delete(key);
-        scene.cluster.wait_checkpoint(scene.client.now());
-        scene
-            .cluster
-            .run(&["verify", "live", "-s", &url])
-            .fails_with(20, &["differs"]);
-        let exposing = scene.snapshot();
-        scene.wait_for("the audit", |_| {
-            scene.archive.evidence().examined.get() >= exposing
+        let lost = scene.client.now();
+        scene.cluster.wait_checkpoint(lost);
+        let live = scene.cluster.run(&["verify", "live", "-s", &url]);
+        live.fails_with(20, &["differs"]);
+        scene.wait_for("the audit of the snapshot that follows", |_| {
+            scene.archive.evidence().differed > lost
         });
     }
 
+    scene.wait_for("the present is unproven", |task| {
+        task["verdict"]["defect"]["grade"] == "unproven"
+    });
     scene.sidecar.stop();
-    assert!(scene.archive.evidence().differed_again > Ts::ZERO);
 }
 
 #[test]

@@ -9,7 +9,7 @@ use futures::{StreamExt, TryStreamExt};
 use pitr_env::Clock;
 use pitr_storage::{SharedStorage, StorageError};
 
-use super::metas::{MetaObject, read_bytes};
+use super::metas::{MetaObject, read_bytes, read_note};
 use super::names::Names;
 
 /// Metas that are read ahead of the one that is looked at.
@@ -19,6 +19,8 @@ const AHEAD: usize = 4;
 pub(crate) struct Original {
     pub size: u64,
     pub sum: u64,
+    /// Whether its note is damaged, or is missing although its name promises one.
+    pub lacks_note: bool,
 }
 
 impl Original {
@@ -28,6 +30,7 @@ impl Original {
         Original {
             size: bytes.len() as u64,
             sum: digest.sum64(),
+            lacks_note: false,
         }
     }
 }
@@ -45,7 +48,10 @@ impl MetaWalk {
                 let (storage, clock) = (storage.clone(), Arc::clone(&clock));
                 async move {
                     let bytes = read_bytes(storage.as_ref(), clock.as_ref(), &path).await?;
-                    let original = bytes.as_ref().ok().map(|bytes| Original::of(bytes));
+                    let original = bytes.as_ref().ok().map(|bytes| Original {
+                        lacks_note: read_note(&path, bytes, false).is_err(),
+                        ..Original::of(bytes)
+                    });
                     Ok((MetaObject::of(path, bytes), original))
                 }
             })

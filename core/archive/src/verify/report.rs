@@ -25,9 +25,9 @@ pub struct VerifyReport {
     pub unreferenced: Vec<String>,
     /// What a restore would miss.
     pub warnings: Vec<String>,
-    /// The metas that differ from their copies in the index, which proofs read instead.
+    /// The metas that lack an intact note, or differ from their copies in the index, which proofs read instead.
     #[doc(hidden)]
-    pub unlike_index: Vec<String>,
+    pub suspect_metas: Vec<String>,
 }
 
 impl VerifyReport {

@@ -71,6 +71,7 @@ pub(super) fn judge(differences: &Differences, origins: [Origin; 2], facts: &Fac
     };
 
     let mut found = Vec::new();
+    let mut unexplained_keys = 0;
     let mut unproven = Vec::new();
     let mut has_differed = false;
     // A comparison confirms only the log that it has replayed.
@@ -82,7 +83,10 @@ pub(super) fn judge(differences: &Differences, origins: [Origin; 2], facts: &Fac
         .chain(differences.deleted.ranges())
     {
         match case.explain(range) {
-            Explanation::None(findings) => found.extend(findings),
+            Explanation::None(findings) => {
+                found.extend(findings);
+                unexplained_keys += range.keys;
+            }
             Explanation::AlreadyFound => {
                 has_differed = true;
                 unconfirmed = Some("it differs by changes that are already recorded".to_owned());
@@ -91,6 +95,14 @@ pub(super) fn judge(differences: &Differences, origins: [Origin; 2], facts: &Fac
             Explanation::Possible(gap) => unproven.push((range.bounds(), doubts::describe(&gap))),
             Explanation::RangeDelete => {}
         }
+    }
+
+    for finding in &mut found {
+        finding.detail = format!(
+            "the snapshot of {} differs from the log in {}",
+            time::show(origins[1].at).to_second(),
+            counted(unexplained_keys, "key")
+        );
     }
 
     let ingest = facts.gaps().iter().find(|gap| case.is_ingest(gap));
@@ -196,13 +208,6 @@ impl Case<'_> {
     fn findings_of(&self, range: &DifferingRange) -> Vec<Finding> {
         let [previous, snapshot] = self.origins;
         let from = previous.based_on;
-        let count = self.differences.changed.count() + self.differences.deleted.count();
-        let detail = format!(
-            "the snapshot of {} differs from the log in {}",
-            time::show(snapshot.at).to_second(),
-            counted(count, "key")
-        );
-
         let verdict = self.facts.judge_from(snapshot, snapshot.read_until);
         let was_blind = verdict
             .gaps()
@@ -224,7 +229,7 @@ impl Case<'_> {
         // Long-term states before the log need the real time.
         let earlier = (is_dated && range.first_commit < to).then_some(range.first_commit);
         let finding =
-            |to| Finding::new(FindingKind::Difference, (from, to), &detail).of_keys(range.bounds());
+            |to| Finding::new(FindingKind::Difference, (from, to), "").of_keys(range.bounds());
         earlier.into_iter().chain([to]).map(finding).collect()
     }
 }

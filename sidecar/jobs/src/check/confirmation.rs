@@ -1,5 +1,7 @@
 //! Compares all keys with the cluster when the log has been unconfirmed for too long, and fails if that does not confirm it either.
 
+use std::time::Duration;
+
 use pitr_catalog::{Timeline, doubts};
 use pitr_checks::audit::newest_pending;
 use pitr_failure::{Code, Failure, advice, command};
@@ -15,6 +17,9 @@ use super::Context;
 use super::key_parts::{self, Division};
 use crate::host::{on_timeline, read_catalog};
 use crate::{Host, Load, Part};
+
+/// A snapshot that is damaged stays pending, and must not postpone the comparison for ever.
+const MAX_PENDING: Duration = Duration::from_secs(3 * 24 * 3600);
 
 pub(super) async fn run(context: &Context<'_, impl Host>) -> Result<bool, Failure> {
     let host = context.host;
@@ -98,7 +103,8 @@ impl Confirmation {
         Confirmation {
             confirmed: check_ages::last_compared(catalog),
             examined: catalog.evidence.examined,
-            is_snapshot_pending: newest_pending(catalog, Ts::MAX).is_some(),
+            is_snapshot_pending: newest_pending(catalog, Ts::MAX)
+                .is_some_and(|at| time::lag(checkpoint.unwrap_or(at), at) < MAX_PENDING),
             compared_live: live.map_or(Ts::ZERO, |run| run.moment),
             checkpoint,
         }

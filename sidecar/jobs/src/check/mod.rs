@@ -205,7 +205,9 @@ impl Lane {
         for step in steps {
             let now = host.now().await?;
             let previous = self.failures.get(&step);
-            if previous.is_some_and(|failure| failure.must_wait(step, now, pause)) {
+            let is_retest = matches!(step, Step::Keys | Step::TestRestore)
+                && key_parts::is_retest_due(&catalog, now);
+            if !is_retest && previous.is_some_and(|failure| failure.must_wait(step, now, pause)) {
                 continue;
             }
 

@@ -471,7 +471,7 @@ impl Cause<'_> {
             }
             Cause::Settling(_) => "none is needed while `serve` runs".into(),
             Cause::VerificationFailed(run) if run.is_lost_meta() => "copy the missing file of `v1/backupmeta` back, or wait for the snapshot that `serve` takes; then verify the latest time".into(),
-            Cause::VerificationFailed(_) | Cause::EarlierVerificationFailed(_) => format!("check the archive with `tikv-pitr verify data -s {url}`, then verify again").into(),
+            Cause::VerificationFailed(_) | Cause::EarlierVerificationFailed(_) => format!("fix that cause, or check the archive with `tikv-pitr verify data -s {url}`, then verify again").into(),
             Cause::DamagedSnapshot(_) => advice!["recover the object with `tikv-pitr archive repair -s {url} --from COPY`; if there is no other snapshot, take \
                  one: ", of_task("snapshot create", &[])],
             Cause::DamagedStates { .. } => format!("recover the objects with `tikv-pitr archive repair -s {url} --from COPY`, or from an older version of the bucket; then run `tikv-pitr verify data -s {url}`").into(),

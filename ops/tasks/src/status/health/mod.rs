@@ -10,7 +10,7 @@ use std::time::Duration;
 use pitr_archive::verdict::Grade;
 use pitr_failure::Code;
 use pitr_recovery_window::Defect;
-use pitr_recovery_window::last_runs::Outcome;
+use pitr_recovery_window::last_runs::{Kind, Outcome};
 use pitr_tikv::cluster::task_state::{StateOnStore, TaskOnStore, TaskState};
 
 use crate::log::job_reports::{JobSettings, SNAPSHOT_JOB};
@@ -183,7 +183,8 @@ fn assess_archive<'a>(task: &'a TaskFacts<'a>, causes: &mut Vec<Cause<'a>>) {
         .iter()
         .filter(|run| run.outcome == Outcome::Failed);
     causes.extend(failed.map(|run| {
-        if window.newest_snapshot() > Some(run.at.ts()) {
+        let is_uncured = run.kind == Kind::Restore && archive.keeps_failing_restore;
+        if window.newest_snapshot() > Some(run.at.ts()) && !is_uncured {
             Cause::EarlierVerificationFailed(run)
         } else {
             Cause::VerificationFailed(run)
