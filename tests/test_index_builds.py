@@ -54,6 +54,13 @@ class IndexBuilds(WithCluster):
         for index in "i1", "i2":
             self.assertIn(f"DROP INDEX `{index}`", restored.stdout + restored.stderr)
 
+    def test_an_index_build_causes_a_snapshot_if_a_standby_may_follow_a_copy(self) -> None:
+        self.restart("--set=unlogged-check-interval=1s", "--copy-to", self.it.copy.url)
+        self.wait_for_job("the recorded copy", lambda: self.catalog()["promises"].get("copies"))
+        built = self.wait_until_recorded(lambda: self.tidb.add_index(OTHER_TABLE, range(10)))
+        self.wait_for_job("the snapshot", lambda: self.catalog()["snapshots"][-1]["at"] > self.catalog()["unlogged"][-1]["to"])
+        self.assertLess((self.catalog()["snapshots"][-1]["at"] - built) >> 18, DAY_SECONDS * 1000)
+
     def test_an_import_outside_a_ddl_job_causes_a_snapshot(self) -> None:
         self.wait_until_recorded(lambda: self.tidb.add_index(OTHER_TABLE, range(10)))
         self.wait_until_explained()

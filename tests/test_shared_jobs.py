@@ -4,7 +4,7 @@ import signal
 import unittest
 
 from harness.etcd import read_folder
-from harness.job_tests import WithCluster
+from harness.job_tests import WithCluster, flip_bit
 from harness.protected_cluster import CONFIRMED, SUMMARIZED
 from harness.workplace import end
 
@@ -64,6 +64,22 @@ class Sharing(WithHeldJob):
         it.take_snapshot()
         self.wait_for_job("the audit", lambda: it.logged(CONFIRMED))
         it.check_restores()
+
+    def test_damage_that_a_helper_cannot_record_is_recorded_by_the_owner_of_the_job(self) -> None:
+        it = self.it
+        it.expects_errors = True
+        files = {path: data for path, data in it.bucket.contents("bases/").items() if path.endswith("write.sst")}
+        for path, data in files.items():
+            it.bucket.replace(path, flip_bit(data, 50))
+        it.bucket.refuses_snapshots = True
+        it.bucket.read_only.add("reader")
+        it.start_helper("reader")
+        it.wait("the helper has met the damage", lambda: "SHA-256" in it.place.path("reader.log").read_text())
+        self.assertEqual((self.keys("summaries", "done"), self.catalog().get("damage", [])), ([], []))
+
+        it.bucket.held.clear()
+        self.wait_for_job("the damage", lambda: self.catalog().get("damage"))
+        self.wait_for_job("the status", lambda: "protected: no" in self.status())
 
 
 class Encrypted(WithHeldJob):

@@ -5,6 +5,7 @@
 //! local one, a single engine, is here.
 
 use std::any::Any;
+use std::collections::HashMap;
 use std::error::Error;
 use std::fmt;
 use std::sync::Arc;
@@ -13,8 +14,9 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use pitr_env::{Spawn, unblock};
+use pitr_format::digest::PairChecksum;
 use pitr_format::key_version::KeyVersion;
-use pitr_format::{Class, EncodedRange};
+use pitr_format::{Class, EncodedRange, Ts};
 use pitr_proto::backup::File;
 
 use crate::base::Base;
@@ -107,6 +109,23 @@ pub struct VersionInput {
     pub after_files: bool,
 }
 
+/// Reads what a target shows to its clients.
+#[doc(hidden)]
+#[async_trait]
+pub trait TargetReader: Send + Sync {
+    /// Returns a timestamp that is later than every write so far.
+    async fn now(&self) -> Result<Ts, TargetError>;
+
+    /// Returns whether no pair is visible in some ranges now.
+    async fn is_empty(&self, ranges: &[EncodedRange]) -> Result<bool, TargetError>;
+
+    /// Returns the values that ascending user keys have at a time.
+    async fn values(&self, keys: &[Bytes], at: Ts) -> Result<HashMap<Bytes, Bytes>, TargetError>;
+
+    /// Returns the checksum of the pairs that are visible in some ranges.
+    async fn checksum(&self, ranges: &[EncodedRange], at: Ts) -> Result<PairChecksum, TargetError>;
+}
+
 /// Takes SST files region by region.
 #[async_trait]
 pub trait Target: Send + Sync {
@@ -168,6 +187,12 @@ pub trait Target: Send + Sync {
     fn needs_upload(&self, region: &TargetRegion, files: &[&File]) -> bool {
         let _ = (region, files);
         false
+    }
+
+    /// Lets the restore confirm partitions by their changes and a checksum. The target must fetch the same objects as this process sees.
+    #[doc(hidden)]
+    async fn reader(&self) -> Option<&dyn TargetReader> {
+        None
     }
 
     /// How many partitions it can fetch or verify at a time without the help of this process.

@@ -12,6 +12,7 @@ import threading
 import time
 import urllib.parse
 import uuid
+from collections.abc import Callable
 
 PAGE_KEYS = 1000
 CHUNK_BYTES = 16 << 10
@@ -62,11 +63,15 @@ class CountingBucket(http.server.ThreadingHTTPServer):
         # The total size beyond which writes fail.
         self.quota: int | None = None
         self.refuses_snapshots = self.refuses_writes = False
+        # The clients that may not write.
+        self.read_only: set[str] = set()
         # The paths of the objects whose reads fail, as with a bad sector.
         self.unreadable: set[str] = set()
         # The clients whose reads of snapshot files hang, and those that have met this.
         self.held: set[str] = set()
         self.waiting: set[str] = set()
+        # Called with the prefix of each listing, before it is made.
+        self.before_listing: Callable[[str], None] = lambda _: None
         threading.Thread(target=self.serve_forever, daemon=True).start()
 
     def close(self) -> None:
@@ -139,11 +144,14 @@ class Handler(http.server.BaseHTTPRequestHandler):
             raise ConnectionAbortedError
         if self.command == "GET" and key.endswith(".sst"):
             bucket.hold(self.client)
+        query = dict(urllib.parse.parse_qsl(url.query, keep_blank_values=True))
+        if "list-type" in query:
+            bucket.before_listing(query.get("prefix", ""))
         with bucket.lock:
             bucket.counts.update({f"requests {kind_of(key)}": 1, f"written {kind_of(key)}": length})
             bucket.counts["writes and listings"] += self.command == "PUT" or "list-type" in url.query or (self.command == "POST" and bool(key))
             bucket.counts["checkpoints"] += self.command == "PUT" and key.endswith(".ts")
-            response = self.respond(key, dict(urllib.parse.parse_qsl(url.query, keep_blank_values=True)), body)
+            response = self.respond(key, query, body)
 
         self.send_response(response.status)
         for name, value in (response.headers | {"content-length": str(len(response.body))}).items():
@@ -215,7 +223,7 @@ class Handler(http.server.BaseHTTPRequestHandler):
             return refusal
         if self.server.refuses_snapshots and key.startswith("archive/bases/") and key.endswith(".sst"):
             return error(403, "AccessDenied")
-        if self.server.refuses_writes:
+        if self.server.refuses_writes or (self.server.read_only and self.client in self.server.read_only):
             return error(403, "AccessDenied")
         if self.server.quota is not None and sum(len(it.data) for it in self.server.objects.values()) + len(data) > self.server.quota:
             return error(507, "XMinioStorageFull")

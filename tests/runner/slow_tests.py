@@ -20,6 +20,7 @@ SLOW = (
     "core/archive meta_index::tests::opening_a_log_of_many_small_flushes",
     "core/archive meta_index::tests::recent::",
     "test_long_term_states Space.",
+    "test_change_proof ",
     "test_daily_checks ",
     "test_index_builds ",
     "test_shared_jobs ",

@@ -3,6 +3,9 @@
 //! Called by restore, verify and the service.
 
 pub(crate) mod decrypt;
+mod pieces;
+
+use std::fmt::Display;
 
 use bytes::Bytes;
 use pitr_env::{Clock, back_off};
@@ -12,6 +15,7 @@ use pitr_proto::backup::DataFileInfo;
 use pitr_storage::{Storage, StorageError};
 
 use self::decrypt::decrypt_slices;
+pub use self::pieces::Piece;
 use crate::damage::Damage;
 pub use crate::error::FetchError;
 use crate::slices::{Read, Slice};
@@ -76,6 +80,13 @@ fn complete(read: &Read, bytes: Bytes) -> Result<Bytes, Damage> {
     }
 }
 
+/// Describes damage by the object and the position of its slice.
+pub fn damage_in(slice: &Slice, what: &dyn Display) -> Damage {
+    let offset = slice.info.range_offset;
+    let what = format!("slice at offset {offset} ({} CF): {what}", slice.cf);
+    Damage::new(&slice.object, what)
+}
+
 /// The plaintext of a slice out of the bytes that [`fetch`] returned for its request, after all checks.
 pub fn open_slice(
     read: &Read,
@@ -92,8 +103,7 @@ pub fn open_slice(
             ..slice.info.clone()
         });
     let info = decrypted.as_ref().unwrap_or(&slice.info);
-    let at = format!("slice at offset {} ({} CF)", info.range_offset, slice.cf);
-    let damage = |what: &dyn std::fmt::Display| Damage::new(&slice.object, format!("{at}: {what}"));
+    let damage = |what: &dyn Display| damage_in(slice, what);
     let Some(range) = &read.range else {
         return verify_slice(info, bytes, max_plain).map_err(|e| damage(&e));
     };

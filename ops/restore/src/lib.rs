@@ -21,6 +21,7 @@
 pub mod archived_volumes;
 mod balance;
 pub mod checks;
+mod cluster_reader;
 pub mod completion;
 pub mod delegation;
 pub mod directory;

@@ -29,13 +29,18 @@ const CONCURRENT_PARTS: usize = 4;
 const READ_BACKS_PER_PROCESSOR: usize = 2;
 
 /// How a restored cluster is compared with the archive.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+// Ordered by how much they rely on checksums.
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
+)]
 #[cfg_attr(feature = "clap", derive(clap::ValueEnum))]
 #[serde(rename_all = "kebab-case")]
 pub enum Method {
     /// Read every key and value, and compare a 128-bit digest.
-    #[default]
     ReadBack,
+    /// Read the keys that the log has changed, and compare the stores' checksum for snapshot files that are unchanged since their SHA-256 was checked. Read back the rest.
+    #[default]
+    Changes,
     /// Compare the checksum that the stores compute. It is faster, but misses swapped values, and the same change in two values.
     Checksum,
 }

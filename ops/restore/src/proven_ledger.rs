@@ -197,6 +197,10 @@ impl ProvenLedger<'_> {
     /// Accepts the guards and counters of JuiceFS volumes that an interrupted run may already have set, also if it has not proven this partition.
     async fn prove(&self, partition: &RestoredPartition) -> Result<Proof, Failure> {
         let expected = partition.report.expected_scan;
+        if partition.is_confirmed {
+            let volumes = self.volumes.restored_in(&partition.ranges);
+            return Ok(Proof::equal_to(expected, volumes));
+        }
         let proof = self.read_partition(partition).await?;
         if proof.now == expected {
             return Ok(proof);

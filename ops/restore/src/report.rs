@@ -99,7 +99,7 @@ pub struct RestoreReport {
     pub keys: u64,
     /// Whether the target shows, then and now, what the archive holds, and that is proven to be exact.
     pub verified: bool,
-    /// How that was compared. With `checksum`, `scan_digest` is that of the archive.
+    /// The weakest method by which a part was compared. With `checksum`, `scan_digest` is that of the archive.
     pub verified_by: Method,
     /// Whether the archive holds every change up to the restored time.
     pub completeness: Completeness,

@@ -146,6 +146,12 @@ impl<'a> SnapshotFetch<'a> {
         Ok(refusal)
     }
 
+    /// Returns whether the URL of the snapshot names the same objects for every store as for this process.
+    pub async fn reaches_same_objects(&self) -> bool {
+        let stores = self.cluster.tikv_stores().await;
+        stores.is_ok_and(|stores| self.access.is_same_for(&stores))
+    }
+
     /// Returns whether these files must be uploaded to the region instead.
     pub fn needs_upload(&self, region: &Region, files: &[&File]) -> bool {
         let failures = self.failures.lock();

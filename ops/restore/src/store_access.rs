@@ -7,19 +7,22 @@ use bytes::Bytes;
 use futures::future::join_all;
 use pitr_buckets::StorageUrl;
 use pitr_cluster::import::{ImportClient, ImportError};
+use pitr_cluster::net::is_loopback;
 use pitr_failure::{Code, Failure, chain};
 use pitr_format::cipher::DataKey;
 use pitr_format::sha256::Sha256;
 use pitr_format::{Cf, Ts};
+use pitr_proto::backup::storage_backend::Backend;
 use pitr_proto::backup::{CipherInfo, StorageBackend};
 use pitr_proto::import_sstpb::{DownloadRequest, RewriteRule, SstMeta};
-use pitr_proto::metapb::Region;
+use pitr_proto::metapb::{Region, Store};
 use pitr_restore_worker::base::Base;
 use pitr_restore_worker::target::TargetError;
 use pitr_storage::Location;
 use pitr_storage::cloud::CloudAccess;
 use prost::Message;
 use tokio::time::timeout;
+use tonic::transport::Uri;
 use uuid::Uuid;
 
 use crate::store_errors;
@@ -130,6 +133,23 @@ impl StoreAccess {
         &self.location
     }
 
+    /// Returns whether these stores reach the same storage as this process. A path or a loopback address depends on the machine.
+    pub(super) fn is_same_for(&self, stores: &[Store]) -> bool {
+        let endpoint = match &self.backend.backend {
+            Some(Backend::S3(s3)) => &s3.endpoint,
+            Some(Backend::Gcs(gcs)) => &gcs.endpoint,
+            Some(Backend::AzureBlobStorage(azure)) => &azure.endpoint,
+            _ => return false,
+        };
+        let is_remote = |uri: Uri| {
+            uri.host()
+                .is_some_and(|host| !is_loopback(&format!("{host}:0")))
+        };
+        endpoint.is_empty()
+            || endpoint.parse().is_ok_and(is_remote)
+            || stores.iter().all(|store| is_loopback(&store.address))
+    }
+
     /// What a store answered, without credentials.
     fn describe(&self, error: &ImportError) -> String {
         self.location.scrub(&chain(error))
@@ -205,6 +225,30 @@ pub(super) fn sst_meta(region: &Region, cf: &str, length: u64) -> SstMeta {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_path_or_a_loopback_endpoint_may_be_another_storage_for_a_store() {
+        let is_same = |url: &str, address: &str| {
+            let backend = pitr_storage::backend_of_url(url).unwrap().encode_to_vec();
+            let store = Store {
+                address: address.to_owned(),
+                ..Store::default()
+            };
+            let access = StoreAccess::decode(&backend, None, "run").unwrap();
+            access.is_same_for(&[store])
+        };
+        assert!(is_same("s3://bucket", "tikv:20160"));
+        assert!(is_same(
+            "s3://bucket?endpoint=http://minio:9000",
+            "tikv:20160"
+        ));
+        for host in ["localhost", "127.0.0.1:9000", "[::1]"] {
+            let url = format!("s3://bucket?endpoint=http://{host}");
+            assert!(!is_same(&url, "tikv:20160"), "{host}");
+            assert!(is_same(&url, "127.0.0.1:20160"), "{host}");
+        }
+        assert!(!is_same("local:///backup", "127.0.0.1:20160"));
+    }
 
     #[test]
     fn the_requests_of_one_run_and_storage_share_a_cache_id_and_no_others_do() {

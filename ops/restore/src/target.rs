@@ -25,12 +25,13 @@ use pitr_proto::backup::File;
 use pitr_proto::import_sstpb::{Range, SstMeta};
 use pitr_restore_worker::base::Base;
 use pitr_restore_worker::sst::SstFile;
-use pitr_restore_worker::target::{Target, TargetError, TargetRegion, VersionInput};
+use pitr_restore_worker::target::{Target, TargetError, TargetReader, TargetRegion, VersionInput};
 use pitr_tikv::cluster::Cluster;
 use tokio::io::AsyncReadExt;
 use tokio::sync::OnceCell;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::cluster_reader::ClusterReader;
 use super::registration::Registration;
 use super::scheduling::PausedScheduling;
 use super::snapshot_fetch::SnapshotFetch;
@@ -58,6 +59,8 @@ pub struct TargetOptions<'a> {
     pub(super) staged: Option<&'a Staged<'a>>,
     /// For those of the snapshot with which the restore begins; `None` = what was read of it is written here.
     pub(super) snapshot: Option<SnapshotFetch<'a>>,
+    /// Lets the engine confirm partitions by their changes, where that is sound.
+    pub(super) confirms_changes: bool,
     /// Writes the keys in transactions, and ingests nothing.
     pub(super) writes_transactions: bool,
     /// Lets enough partitions be in progress for so many stores.
@@ -74,6 +77,7 @@ pub struct ClusterTarget<'a> {
     import: ImportClient,
     registration: &'a Registration,
     options: TargetOptions<'a>,
+    reader: ClusterReader<'a>,
     spreader: Spreader<'a>,
     looked_at: OnceCell<()>,
     scheduling: OnceCell<PausedScheduling>,
@@ -94,6 +98,7 @@ impl<'a> ClusterTarget<'a> {
             import,
             registration,
             options,
+            reader: ClusterReader(cluster),
             spreader: Spreader::new(cluster),
             looked_at: OnceCell::new(),
             scheduling: OnceCell::new(),
@@ -350,6 +355,12 @@ impl Target for ClusterTarget<'_> {
         fetch
             .zip(region.handle.downcast_ref::<Region>())
             .is_some_and(|(fetch, region)| fetch.needs_upload(region, files))
+    }
+
+    async fn reader(&self) -> Option<&dyn TargetReader> {
+        let fetch = self.options.snapshot.as_ref()?;
+        let is_sound = self.options.confirms_changes && fetch.reaches_same_objects().await;
+        is_sound.then_some(&self.reader)
     }
 
     fn parallelism(&self) -> usize {

@@ -214,6 +214,7 @@ impl Work<'_> {
         let target_options = TargetOptions {
             staged: staged.as_ref(),
             snapshot,
+            confirms_changes: options.verification == Method::Changes && plan.volume.is_none(),
             writes_transactions: by_transactions,
             stores,
             stalls: self.ledger.stalls.clone(),

@@ -13,10 +13,11 @@ use pitr_failure::restore::restore_failure;
 use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
 use pitr_format::catalog::Catalog;
+use pitr_proto::backup::File;
 use pitr_restore_worker::base::Base;
-use pitr_restore_worker::restore::{KnownFiles, summarize, unsummarized};
+use pitr_restore_worker::restore::{KnownFiles, summarize, summarize_with_version, unsummarized};
 use pitr_restore_worker::{RestoreError, RestoreOptions};
-use pitr_storage::SharedStorage;
+use pitr_storage::{Location, SharedStorage};
 
 use super::key_parts::{self, KeyPart};
 
@@ -153,13 +154,26 @@ async fn extend(
             break;
         }
         bytes += group.iter().map(|file| file.size).sum::<u64>();
-        if let Err(error) = summarize(snapshot, &group, &known, &options).await {
+        if let Err(error) = read_group(snapshot, &group, &known, &options).await {
             result = Err(report(timeline, &watch, error).await);
             break;
         }
     }
     store(snapshot, &known, result == Ok(None)).await?;
     result
+}
+
+/// Restores do not rely on the versions of files in a directory, because a store may see other files under the same path.
+async fn read_group(
+    snapshot: &Base,
+    group: &[File],
+    known: &KnownFiles,
+    options: &RestoreOptions,
+) -> Result<(), RestoreError> {
+    match Location::parse(&snapshot.storage.uri()) {
+        Ok(Location::Local(_)) => summarize(snapshot, group, known, options).await,
+        _ => summarize_with_version(snapshot, group, known, options).await,
+    }
 }
 
 /// Returns `None` for a snapshot that needs no summary.
@@ -245,7 +259,7 @@ pub async fn read_part(
     snapshot.files.retain(|file| keys.has(file));
     let options = RestoreOptions::rocks(temp_dir, archive.env().clone());
     for group in unsummarized(&snapshot.files, &load(archive, &snapshot, true).await?) {
-        if let Err(error) = summarize(&snapshot, &group, &found, &options).await {
+        if let Err(error) = read_group(&snapshot, &group, &found, &options).await {
             return Err(report(timeline, &watch, error).await);
         }
     }

@@ -287,7 +287,7 @@ impl LocalCopy {
     }
 }
 
-fn disk_error(path: &Path, source: std::io::Error) -> RestoreError {
+pub(super) fn disk_error(path: &Path, source: std::io::Error) -> RestoreError {
     RestoreError::TempDir {
         path: path.to_owned(),
         source,

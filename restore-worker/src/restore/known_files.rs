@@ -5,6 +5,7 @@
 //! "tikv-pitr files 2\n"  entry …  SHA-256 of all before
 //! entry:  id | record digest | 0 | scan digest
 //!         id | record digest | 1 | scan digest with its cheaper forms | length (u32 BE) | watched write records, as in a slice
+//!         id | record digest | 2 | the same as after 1 | version of the objects | length (u32 BE) | first key
 //! ```
 //!
 //! Version 1 has only the first kind of entry, without the byte 0.
@@ -19,6 +20,7 @@ use pitr_format::record::{RecordIter, append_record};
 use pitr_format::sha256::Sha256;
 use pitr_proto::backup::File;
 
+use super::checked_files::{CheckedFiles, FilesVersion};
 use super::file_groups::FileGroup;
 use super::progress::Observer;
 use crate::join::Tally;
@@ -85,6 +87,7 @@ pub(super) struct Content {
     /// What readers see.
     pub visible: ScanDigest,
     pub watched: WatchedRecords,
+    pub checked: Option<CheckedFiles>,
 }
 
 impl Content {
@@ -109,10 +112,13 @@ impl Content {
     fn encode(&self, bytes: &mut Vec<u8>) {
         bytes.extend(self.records.to_bytes());
         if let (Some(visible), Some(watched)) = (self.visible.to_full_bytes(), &self.watched.0) {
-            bytes.push(1);
+            bytes.push(if self.checked.is_some() { 2 } else { 1 });
             bytes.extend(visible);
-            bytes.extend((watched.len() as u32).to_be_bytes());
-            bytes.extend(watched);
+            put_sized(bytes, watched);
+            if let Some(checked) = &self.checked {
+                bytes.extend(checked.version);
+                put_sized(bytes, &checked.first_key);
+            }
         } else {
             bytes.push(0);
             bytes.extend(self.visible.to_bytes());
@@ -124,19 +130,33 @@ impl Content {
         let kind = if is_version_1 { 0 } else { take(rest, 1)?[0] };
         let (visible, watched) = match kind {
             0 => (take(rest, DIGEST)?, None),
-            1 => {
-                let visible = take(rest, ScanDigest::FULL_LEN)?;
-                let length = u32::from_be_bytes(*take(rest, 4)?.first_chunk()?);
-                (visible, Some(take(rest, length as usize)?.to_vec()))
-            }
+            1 | 2 => (take(rest, ScanDigest::FULL_LEN)?, Some(take_sized(rest)?)),
             _ => return None,
+        };
+        let checked = match kind {
+            2 => Some(CheckedFiles {
+                version: *take(rest, size_of::<FilesVersion>())?.first_chunk()?,
+                first_key: take_sized(rest)?,
+            }),
+            _ => None,
         };
         Some(Content {
             records,
             visible: ScanDigest::decode(visible)?,
             watched: WatchedRecords(watched),
+            checked,
         })
     }
+}
+
+fn put_sized(bytes: &mut Vec<u8>, field: &[u8]) {
+    bytes.extend((field.len() as u32).to_be_bytes());
+    bytes.extend(field);
+}
+
+fn take_sized(rest: &mut &[u8]) -> Option<Vec<u8>> {
+    let length = u32::from_be_bytes(*take(rest, 4)?.first_chunk()?);
+    Some(take(rest, length as usize)?.to_vec())
 }
 
 fn take<'a>(rest: &mut &'a [u8], length: usize) -> Option<&'a [u8]> {
@@ -222,6 +242,7 @@ impl KnownFiles {
                 records,
                 visible,
                 watched: WatchedRecords::UNKNOWN,
+                checked: None,
             },
         );
     }
@@ -233,7 +254,7 @@ impl KnownFiles {
         }
     }
 
-    fn add_files(&self, files: &[File], content: Content) {
+    pub(super) fn add_files(&self, files: &[File], content: Content) {
         let files: Vec<_> = files.iter().collect();
         if let [group] = &FileGroup::of(&files)[..] {
             self.add(group, content);
@@ -316,6 +337,7 @@ impl KnownFiles {
                     records: until.digest.without(&before.digest),
                     visible: until.expected_scan.without(&before.expected_scan),
                     watched: watched.of_group(group),
+                    checked: None,
                 };
                 self.add(group, content);
             }
@@ -354,6 +376,8 @@ pub struct TableSummary {
     pub(super) values: RecordDigest,
     /// Whether it has nothing but one plain put for each key. Otherwise readers may not see all of its values.
     pub(super) is_plain: bool,
+    /// The first user key, if it is a file of write records.
+    pub(super) first_key: Option<Vec<u8>>,
 }
 
 impl TableSummary {
@@ -363,6 +387,7 @@ impl TableSummary {
             records: RecordDigest::default(),
             visible: ScanDigest::default(),
             watched: WatchedRecords::EMPTY,
+            checked: None,
         };
         let (mut referenced, mut values) = (RecordDigest::default(), RecordDigest::default());
         for table in tables {
@@ -394,9 +419,14 @@ mod tests {
             records: RecordDigest::default(),
             visible: ScanDigest::default(),
             watched: WatchedRecords::EMPTY,
+            checked: None,
         };
         content.visible.add(b"a", b"1");
         content.watched.push(b"a", b"record");
+        content.checked = Some(CheckedFiles {
+            version: [7; 16],
+            first_key: b"a".to_vec(),
+        });
         content
     }
 

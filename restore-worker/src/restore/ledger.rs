@@ -28,6 +28,8 @@ pub struct RestoredPartition {
     /// What readers of the target must see, piece by piece. The digests begin with the partition. The last piece may be missing: the
     /// report has all of it together.
     pub parts: Vec<ExpectedPart>,
+    /// Whether the restore has already compared it with the target, through [`Target::reader`](crate::target::Target::reader).
+    pub is_confirmed: bool,
 }
 
 /// What is left to do of a restore, which may be resumed, and shared by several processes.

@@ -4,10 +4,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt};
 use pitr_archive::compacted::is_table;
 use pitr_archive::compacted::table::{Part, Table};
-use pitr_archive::fetch::{FetchError, fetch};
+use pitr_archive::fetch::{FetchError, Piece, fetch};
 use pitr_archive::plan::{Read, ReadLimits, Slice, coalesce};
 use pitr_archive::sorted::recover::{is_sorted, recover};
 use pitr_budget::Reservation;
@@ -15,6 +16,7 @@ use pitr_proto::backup::File;
 use tokio::sync::{Semaphore, SemaphorePermit, mpsc};
 
 use super::base_files::download;
+use super::change_proof::Changes;
 use super::file_groups::FileGroup;
 use super::known_files::{Content, KnownFiles, WatchedRecords};
 use crate::base::Base;
@@ -38,6 +40,9 @@ const FULL_REQUEST_BYTES: u64 = 1 << 20;
 const MAX_SMALL_REQUESTS: u64 = 8;
 /// Limits the connections that all partitions together use for the log.
 const MAX_LOG_REQUESTS: u32 = 1024;
+/// A slice whose plaintext exceeds this fraction of the bytes in flight is read in pieces, each of half that size.
+const LARGE_SLICE_SHARE: u64 = 4;
+const MIN_LARGE_SLICE_BYTES: u64 = 256 << 10;
 
 impl<'a> Inputs<'a> {
     /// Returns the files of the snapshot that may have keys of a partition.
@@ -78,6 +83,8 @@ pub(super) struct Loaded {
     pub known: Option<Vec<Content>>,
     /// Whether that comes from a stored summary, so that the files were not checked.
     pub is_unread: bool,
+    /// Present if the old versions were omitted.
+    pub changes: Option<Changes>,
     /// What was read of the keys that the summary of the snapshot watches.
     pub watched: WatchedRecords,
     /// What was read for it.
@@ -112,6 +119,14 @@ impl Drop for PartitionDirectory {
     }
 }
 
+/// Whether the old versions of changed keys are read from files that have a summary.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum OldVersions {
+    Read,
+    /// The expected digest then still includes the pairs that the log hides, and the caller must subtract them.
+    Omit,
+}
+
 /// How the snapshot's files of a partition are read.
 enum Method {
     /// Only the blocks with old versions; the summary has this content.
@@ -127,13 +142,18 @@ enum Requested {
     Slices(Read),
     /// Some blocks of a table that has a part of the log.
     Table(Arc<Table>, Part),
+    /// The pieces of a slice arrive in order, and with no other piece between them.
+    Piece(Piece),
 }
+
+/// What a request holds of the bytes in flight and of the budget.
+type Room<'a> = (SemaphorePermit<'a>, Reservation);
 
 /// Bytes of a request that wait to be sorted, and what they take of the requests in flight.
 struct Fetched<'a> {
     requested: Requested,
     bytes: Bytes,
-    _memory: (SemaphorePermit<'a>, Reservation),
+    _memory: Room<'a>,
 }
 
 impl<'a> Loader<'a> {
@@ -163,6 +183,7 @@ impl<'a> Loader<'a> {
         memory: Reservation,
         sort_bytes: usize,
         scratch: &Path,
+        old_versions: OldVersions,
     ) -> Result<Loaded, RestoreError> {
         let files = self.inputs.files_of(self.partitions, partition);
         let groups = FileGroup::of(&files);
@@ -180,7 +201,7 @@ impl<'a> Loader<'a> {
             // Sorting is the fallback of the other methods.
             let read = match std::mem::replace(&mut method, Method::Sort) {
                 Method::Changes(contents) => self
-                    .read_changes(partition, &groups, selection)
+                    .read_changes(partition, &groups, selection, old_versions)
                     .await?
                     .map(|(selection, log_records)| (selection, log_records, Some(contents))),
                 Method::Summarize => self
@@ -213,6 +234,7 @@ impl<'a> Loader<'a> {
                 is_fetchable,
                 known,
                 is_unread,
+                changes: None,
                 watched,
                 report,
                 directory,
@@ -239,6 +261,7 @@ impl<'a> Loader<'a> {
             has_fences: false,
             changed: None,
             first_read: None,
+            large_slice: None,
             watched_keys,
             watched: watched_keys.map_or(WatchedRecords::UNKNOWN, |_| WatchedRecords::EMPTY),
             report: Report::default(),
@@ -252,8 +275,9 @@ impl<'a> Loader<'a> {
         partition: usize,
         groups: &[FileGroup<'_>],
         mut selection: Selection,
+        old_versions: OldVersions,
     ) -> Result<Option<(Selection, u64)>, RestoreError> {
-        if self.has_changes(partition)? {
+        if old_versions == OldVersions::Read && self.has_changes(partition)? {
             selection.changed = self.expect_changes(groups).await?;
             if selection.changed.is_none() {
                 return Ok(None);
@@ -360,6 +384,12 @@ impl<'a> Loader<'a> {
             && self.partitions.bytes(partition) <= most.max(2 * bytes)
     }
 
+    /// Returns whether the target fetches the files of a partition, and the summary describes them.
+    pub(super) fn can_use_summary(&self, partition: usize, groups: &[FileGroup<'_>]) -> bool {
+        self.may_fetch(partition, groups)
+            && matches!(self.method(partition, groups), Method::Changes(_))
+    }
+
     /// The cheapest way to read files that the target fetches.
     fn method(&self, partition: usize, groups: &[FileGroup<'_>]) -> Method {
         let keys = self.partitions.range(partition);
@@ -395,11 +425,14 @@ impl<'a> Loader<'a> {
             let (tables, slices): (Vec<_>, Vec<_>) = slices
                 .into_iter()
                 .partition(|slice| is_table(&slice.object));
+            let (large, slices): (Vec<_>, Vec<_>) =
+                slices.into_iter().partition(|slice| self.is_large(slice));
             let reads = coalesce(slices, &ReadLimits::default())?;
             let concurrency = concurrency(self.options.fetches, &reads);
-            let mut reads = futures::stream::iter(reads)
+            let reads = futures::stream::iter(reads)
                 .map(|read| self.fetch(read))
                 .buffer_unordered(concurrency);
+            let mut reads = self.fetch_in_pieces(large).chain(reads);
             while let Some(fetched) = reads.try_next().await? {
                 // The receiver is gone only when the restore has failed.
                 if sender.send(fetched).await.is_err() {
@@ -411,6 +444,54 @@ impl<'a> Loader<'a> {
                 .buffer_unordered(self.options.fetches.max(1));
             while tables.try_next().await?.is_some() {}
         }
+    }
+
+    fn large_slice_bytes(&self) -> u64 {
+        let share = u64::from(self.options.inflight_bytes) / LARGE_SLICE_SHARE;
+        share.max(MIN_LARGE_SLICE_BYTES)
+    }
+
+    /// A damaged slice of the sorted log is replaced by the original records, so none of its own may have been added.
+    fn is_large(&self, slice: &Slice) -> bool {
+        slice.info.length > self.large_slice_bytes()
+            && Piece::can_divide(slice)
+            && !is_sorted(&slice.object)
+    }
+
+    /// Reserves memory in order. Otherwise later pieces could hold what the first one waits for.
+    fn fetch_in_pieces(
+        &self,
+        slices: Vec<Slice>,
+    ) -> BoxStream<'_, Result<Fetched<'_>, RestoreError>> {
+        let piece_bytes = self.large_slice_bytes() / 2;
+        let pieces = slices
+            .into_iter()
+            .flat_map(move |slice| Piece::divide(slice, piece_bytes));
+        futures::stream::iter(pieces)
+            .then(|piece| self.reserve_piece(piece))
+            .map_ok(|(piece, memory)| self.fetch_piece(piece, memory))
+            .try_buffered(self.options.fetches.max(1))
+            .boxed()
+    }
+
+    async fn reserve_piece(&self, piece: Piece) -> Result<(Piece, Room<'_>), RestoreError> {
+        let memory = self.make_room(piece.range.end - piece.range.start).await?;
+        Ok((piece, memory))
+    }
+
+    async fn fetch_piece<'f>(
+        &'f self,
+        piece: Piece,
+        memory: Room<'f>,
+    ) -> Result<Fetched<'f>, RestoreError> {
+        let RestoreOptions { env, attempts, .. } = self.options;
+        let storage = self.inputs.storage.as_ref();
+        let bytes = piece.fetch(storage, env.clock.as_ref(), *attempts).await?;
+        Ok(Fetched {
+            requested: Requested::Piece(piece),
+            bytes,
+            _memory: memory,
+        })
     }
 
     /// Reads what a table has of a partition.
@@ -442,10 +523,7 @@ impl<'a> Loader<'a> {
     }
 
     /// Waits until a request may take so many bytes.
-    pub(super) async fn make_room(
-        &self,
-        bytes: u64,
-    ) -> Result<(SemaphorePermit<'_>, Reservation), RestoreError> {
+    pub(super) async fn make_room(&self, bytes: u64) -> Result<Room<'_>, RestoreError> {
         let permits = u32::try_from(bytes)
             .unwrap_or(u32::MAX)
             .min(self.options.inflight_bytes);
@@ -489,6 +567,7 @@ impl<'a> Loader<'a> {
             let added = env.unblock(move || match requested {
                 Requested::Slices(read) => selection.add(&read, &bytes),
                 Requested::Table(table, part) => selection.add_part(&table, &part, &bytes),
+                Requested::Piece(piece) => Ok((selection.add_piece(&piece, &bytes)?, Vec::new())),
             });
             let damaged;
             (selection, damaged) = added.await.map_err(lost)??;

@@ -8,7 +8,7 @@ use tokio::sync::{Semaphore, mpsc};
 use super::base_files::scratch_of;
 use super::context::Context;
 use super::ledger::RestoredPartition;
-use super::load::{Loaded, Loader};
+use super::load::{Loaded, Loader, OldVersions};
 use super::partition_write::PartitionWriter;
 use super::progress::Progress;
 use super::room;
@@ -96,9 +96,13 @@ impl<'a> PartitionSource<'a> {
     async fn load(&self, partition: usize) -> Result<Loaded, RestoreError> {
         let (memory, _) = self.division.reserve_first(self.loader.options).await?;
         let sort_bytes = self.division.share as usize;
-        let loading = self
-            .loader
-            .load(partition, memory, sort_bytes, self.scratch.path());
+        let loading = self.loader.load(
+            partition,
+            memory,
+            sort_bytes,
+            self.scratch.path(),
+            OldVersions::Read,
+        );
         Box::pin(loading).await
     }
 

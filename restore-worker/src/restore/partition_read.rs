@@ -58,6 +58,7 @@ impl Context<'_> {
             report,
             superseded,
             parts: Vec::new(),
+            is_confirmed: false,
         })
     }
 

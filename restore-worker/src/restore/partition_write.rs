@@ -87,6 +87,7 @@ impl<'a> PartitionWriter<'a> {
             is_fetchable,
             known,
             is_unread,
+            changes: _,
             watched,
             mut report,
             directory,
@@ -155,6 +156,7 @@ impl<'a> PartitionWriter<'a> {
             report,
             superseded,
             parts,
+            is_confirmed: false,
         })
     }
 

@@ -2,15 +2,16 @@
 
 use std::pin::pin;
 
-use futures::future::{FusedFuture, try_join_all};
+use futures::future::{Either, FusedFuture, try_join_all};
 use futures::stream::{FuturesOrdered, FuturesUnordered};
 use futures::{FutureExt, StreamExt};
 use pitr_budget::Reservation;
 use tokio::sync::mpsc;
 
+use super::change_proof::ChangeProof;
 use super::context::Context;
 use super::ledger::{Ledger, RestoredPartition};
-use super::load::{Loaded, Loader};
+use super::load::{Loaded, Loader, OldVersions};
 use super::partition_write::PartitionWriter;
 use crate::reader::PartitionVisitor;
 use crate::restore::error::RestoreError;
@@ -55,6 +56,11 @@ impl Schedule<'_> {
             context.known_files,
             context.region_bytes,
         );
+        let proof = match self.output {
+            Output::Target(target) => ChangeProof::new(context, &loader, target).await,
+            Output::Visitor(_) => None,
+        };
+        let proof = proof.as_ref();
         let fetches = match self.output {
             Output::Target(target) => target.parallelism(),
             Output::Visitor(_) => 0,
@@ -88,7 +94,7 @@ impl Schedule<'_> {
                 writing.extend(
                     loaded
                         .drain(..)
-                        .map(|loaded| self.deliver(loaded, &free_shares)),
+                        .map(|loaded| self.deliver(loaded, proof, &free_shares)),
                 );
             }
             tokio::select! {
@@ -99,7 +105,10 @@ impl Schedule<'_> {
                     // Unused shares are offered again: a worker may have to take over from another.
                     let used = offered.drain(..taken.len().min(offered.len()));
                     for (partition, memory) in taken.into_iter().zip(used) {
-                        loading.push_back(loader.load(partition, memory, sort_bytes, context.scratch));
+                        loading.push_back(match proof {
+                            Some(proof) => Either::Left(proof.load(partition, memory, sort_bytes)),
+                            None => Either::Right(loader.load(partition, memory, sort_bytes, context.scratch, OldVersions::Read)),
+                        });
                     }
                 }
                 Some(read) = loading.next(), if !loading.is_empty() => loaded.push(read?),
@@ -131,14 +140,19 @@ impl Schedule<'_> {
 
     async fn deliver(
         &self,
-        loaded: Loaded,
+        mut loaded: Loaded,
+        proof: Option<&ChangeProof<'_>>,
         free_shares: &mpsc::UnboundedSender<Reservation>,
     ) -> Result<RestoredPartition, RestoreError> {
         match self.output {
             Output::Target(target) => {
-                PartitionWriter::new(self.context, target)
-                    .write(loaded, free_shares)
-                    .await
+                let changes = loaded.changes.take();
+                let writer = PartitionWriter::new(self.context, target);
+                let written = writer.write(loaded, free_shares).await?;
+                match proof.zip(changes) {
+                    Some((proof, changes)) => proof.complete(written, changes).await,
+                    None => Ok(written),
+                }
             }
             Output::Visitor(visitor) => self.context.read(loaded, visitor, free_shares).await,
         }

@@ -6,13 +6,14 @@ use bytes::Bytes;
 use pitr_archive::compacted::is_table;
 use pitr_archive::compacted::table::{Part, Table};
 use pitr_archive::damage::Damage;
-use pitr_archive::fetch::open_slice;
+use pitr_archive::fetch::{Piece, damage_in, open_slice};
 use pitr_archive::merge::{FLOOR, SortError, SortOptions, Sorter, Tag};
 use pitr_archive::plan::{Read, Slice};
 use pitr_archive::sorted::recover::is_sorted;
 use pitr_budget::{MemoryBudget, Reservation};
 use pitr_format::digest::ScanDigest;
 use pitr_format::record::RecordIter;
+use pitr_format::slice::{SliceError, SliceStream};
 use pitr_format::{Cf, EncodedRange, Ts};
 use pitr_proto::backup::File;
 
@@ -41,6 +42,8 @@ pub(super) struct Selection {
     pub changed: Option<ChangedKeys>,
     /// Takes the files of the snapshot instead of the sorters.
     pub first_read: Option<FirstRead>,
+    /// The slice of which more pieces are expected.
+    pub large_slice: Option<SliceStream>,
     /// Selects the records of the snapshot that are collected in `watched`.
     pub watched_keys: Option<KeyFilter>,
     pub watched: WatchedRecords,
@@ -125,6 +128,32 @@ impl Selection {
         Ok((self, damaged))
     }
 
+    /// Adds the records in a piece of a large slice. Damage may show only at its last piece, and then fails the partition.
+    pub(super) fn add_piece(
+        mut self,
+        piece: &Piece,
+        mut bytes: &[u8],
+    ) -> Result<Self, RestoreError> {
+        let slice = piece.slice.as_ref();
+        let damage = |error: SliceError| damage_in(slice, &error);
+        self.report.requests += 1;
+        self.report.stored_bytes += bytes.len() as u64;
+        let mut stream = match self.large_slice.take() {
+            Some(stream) => stream,
+            None => SliceStream::new(&slice.info, self.max_slice_bytes).map_err(damage)?,
+        };
+        while let Some(records) = stream.next_records(&mut bytes).map_err(damage)? {
+            self.add_records(slice, records)?;
+        }
+        if piece.is_last() {
+            stream.finish().map_err(damage)?;
+            self.count_slice(slice);
+        } else {
+            self.large_slice = Some(stream);
+        }
+        Ok(self)
+    }
+
     /// Adds records of a table.
     pub(super) fn add_part(
         mut self,
@@ -153,12 +182,16 @@ impl Selection {
     }
 
     fn add_slice(&mut self, slice: &Slice, plain: &[u8]) -> Result<(), RestoreError> {
-        // Several partitions may read it, and one counts it.
+        self.count_slice(slice);
+        self.add_records(slice, plain)
+    }
+
+    /// Several partitions may read a slice, and one counts it.
+    fn count_slice(&mut self, slice: &Slice) {
         if self.partition.contains(&slice.info.start_key) {
             self.report.slices += 1;
-            self.report.plain_bytes += plain.len() as u64;
+            self.report.plain_bytes += slice.info.length;
         }
-        self.add_records(slice, plain)
     }
 
     fn add_records(&mut self, slice: &Slice, plain: &[u8]) -> Result<(), RestoreError> {

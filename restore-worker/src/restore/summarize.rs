@@ -1,13 +1,14 @@
 //! Reads files of a snapshot once, and adds them to its [summary](KnownFiles).
 
 use pitr_format::digest::{RecordDigest, ScanDigest};
-use pitr_format::key::split_versioned;
+use pitr_format::key::{decode_prefix, split_versioned};
 use pitr_format::write_cf::{WriteType, WriteView};
 use pitr_format::{Cf, Ts};
 use pitr_proto::backup::File;
 
 use super::base_files::{TableSums, compare, read_file, scratch_of, sums_of};
 use super::changed_keys::encoded;
+use super::checked_files::{CheckedFiles, FilesVersion, current_version};
 use super::file_groups::FileGroup;
 use super::known_files::{KeyFilter, KnownFiles, WatchedRecords};
 use crate::base::Base;
@@ -67,6 +68,7 @@ fn read_table(
     let mut watched = watched_keys.map_or(WatchedRecords::UNKNOWN, |_| WatchedRecords::EMPTY);
     let [mut records, mut referenced, mut values] = [RecordDigest::default(); 3];
     let (mut is_plain, mut previous) = (true, Vec::new());
+    let mut first_key = None;
     let sums = sums_of(table, cf, |key, value, pair| {
         see(key, value, pair);
         records.add(cf, key, value);
@@ -74,6 +76,9 @@ fn read_table(
         encoded(key).clone_into(&mut previous);
         if cf == Cf::Default {
             return values.add(Cf::Default, encoded(key), &key[previous.len()..]);
+        }
+        if first_key.is_none() {
+            first_key = decode_prefix(key).ok().map(|(user_key, _)| user_key);
         }
         let Ok(write) = WriteView::parse(value) else {
             return;
@@ -94,6 +99,7 @@ fn read_table(
         referenced,
         values,
         is_plain,
+        first_key,
     }))
 }
 
@@ -115,6 +121,31 @@ pub async fn summarize(
     known: &KnownFiles,
     options: &RestoreOptions,
 ) -> Result<(), RestoreError> {
+    let tables = read_group(base, group, known, options).await?;
+    add_group(known, group, &tables, None);
+    Ok(())
+}
+
+/// Like [`summarize`], and also records which versions of the objects were checked. This costs two listings for each file.
+pub async fn summarize_with_version(
+    base: &Base,
+    group: &[File],
+    known: &KnownFiles,
+    options: &RestoreOptions,
+) -> Result<(), RestoreError> {
+    let before = current_version(base, Vec::from_iter(group)).await;
+    let tables = read_group(base, group, known, options).await?;
+    let after = current_version(base, Vec::from_iter(group)).await;
+    add_group(known, group, &tables, before.filter(|_| before == after));
+    Ok(())
+}
+
+async fn read_group(
+    base: &Base,
+    group: &[File],
+    known: &KnownFiles,
+    options: &RestoreOptions,
+) -> Result<Vec<TableSummary>, RestoreError> {
     let scratch = scratch_of(options)?;
     let mut tables = Vec::new();
     for file in group {
@@ -124,8 +155,22 @@ pub async fn summarize(
         };
         tables.push(read_file(base, file, options, scratch.path(), read).await?);
     }
-    if has_one_write_file(group.iter()) {
-        known.add_summarized(group, &tables);
-    }
-    Ok(())
+    Ok(tables)
+}
+
+fn add_group(
+    known: &KnownFiles,
+    group: &[File],
+    tables: &[TableSummary],
+    version: Option<FilesVersion>,
+) {
+    let content = TableSummary::join(tables).filter(|_| has_one_write_file(group.iter()));
+    let Some(mut content) = content else {
+        return;
+    };
+    let first_key = tables.iter().find_map(|table| table.first_key.clone());
+    content.checked = version
+        .zip(first_key)
+        .map(|(version, first_key)| CheckedFiles { version, first_key });
+    known.add_files(group, content);
 }

@@ -24,29 +24,29 @@ use super::memory_engine::MemoryEngine;
 use super::synthetic::{END, Synthetic, long, record, short, value};
 
 /// The moment of the snapshot, at which the log begins.
-const SNAPSHOT: u64 = 10;
-const KEYS: usize = 4000;
+pub const SNAPSHOT: u64 = 10;
+pub const KEYS: usize = 4000;
 
-fn key(number: usize) -> Vec<u8> {
+pub fn key(number: usize) -> Vec<u8> {
     format!("key/{number:05}").into_bytes()
 }
 
 /// Every second value is a long one. They cannot be compressed.
-fn old_value(number: usize) -> Bytes {
+pub fn old_value(number: usize) -> Bytes {
     let length = if number % 2 == 0 { 40 } else { 400 };
     let hashes =
         (0u64..).map(|part| Sha256::digest([number as u64, part].map(u64::to_le_bytes).concat()));
     hashes.flatten().take(length).collect()
 }
 
-struct Snapshot {
-    base: Base,
-    records: Records,
+pub struct Snapshot {
+    pub base: Base,
+    pub records: Records,
     known: KnownFiles,
 }
 
 /// Tables of RocksDB. Those with hashes can only be read by itself.
-fn table_options(has_hashes: bool) -> Options {
+pub fn table_options(has_hashes: bool) -> Options {
     let mut table = BlockBasedOptions::default();
     table.set_format_version(5);
     table.set_checksum_type(ChecksumType::CRC32c);
@@ -58,7 +58,7 @@ fn table_options(has_hashes: bool) -> Options {
     options
 }
 
-async fn snapshot(archive: &Synthetic, options: &Options) -> Snapshot {
+pub async fn snapshot(archive: &Synthetic, options: &Options) -> Snapshot {
     let (dir, tables) = (tempfile::tempdir().unwrap(), Tables::rocks());
     let (mut files, mut records) = (Vec::new(), Records::new());
     let (mut digest, mut visible) = (RecordDigest::default(), ScanDigest::default());

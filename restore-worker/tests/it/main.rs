@@ -3,6 +3,7 @@
 
 mod apply;
 mod apply_errors;
+mod change_proof;
 mod compacted;
 mod cutting;
 mod damage;
@@ -14,6 +15,7 @@ mod fetched_snapshot;
 mod fetching_target;
 mod golden;
 mod known_snapshot;
+mod large_slices;
 mod lies;
 mod log_and_state;
 mod memory_engine;

@@ -265,7 +265,9 @@ pub async fn release(args: ReleaseArgs) -> Outcome {
     let archive = Archive::open(args.storage.storage.open_existing()?, Env::default()).await?;
     // A pin comes first, as in `--at`.
     let released = if archive.catalog().promises.copies.contains_key(&args.name) {
-        let remove = |catalog: &mut Catalog| drop(catalog.promises.copies.remove(&args.name));
+        let remove = |catalog: &mut Catalog| {
+            catalog.promises.copies.remove(&args.name);
+        };
         pitr_catalog::catalog::record(&archive, remove)
             .await
             .map(drop)

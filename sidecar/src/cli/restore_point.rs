@@ -168,7 +168,7 @@ pub(super) struct WriteArgs {
     #[arg(long, value_enum, default_value_t = VersionsArg::Newest, hide_short_help = true)]
     versions: VersionsArg,
     /// How the target is compared with the archive.
-    #[arg(long, value_enum, value_name = "METHOD", default_value_t = Method::ReadBack, hide_short_help = true)]
+    #[arg(long, value_enum, value_name = "METHOD", default_value_t = Method::default(), hide_short_help = true)]
     verify: Method,
 }
 
@@ -592,7 +592,7 @@ pub(super) fn result_text(
     format!("restored to: {at}\nkeys:        {keys}{digest}\nverified:    {verified}")
 }
 
-/// Adds the method to a positive answer, unless it is the default.
+/// Adds the method to a positive answer, if it is weaker than the default.
 pub(super) fn with_method(answer: &str, is_verified: bool, method: Method) -> String {
     if is_verified && method == Method::Checksum {
         format!("{answer} (by the checksums of the stores, not read back)")

@@ -11,12 +11,14 @@ mod checksum;
 mod conceal;
 mod facts;
 mod plain;
+mod stream;
 mod verify;
 
 pub use build::{EncodedSlice, SealedSlice, SliceBuilder};
 #[doc(hidden)]
 pub use conceal::{conceal_keys, public_prefix};
 pub use facts::{SliceBuildError, check_record};
+pub use stream::SliceStream;
 pub use verify::{SliceError, verify_slice};
 
 use crate::{Cf, OpKind};

@@ -143,54 +143,75 @@ pub fn verify_slice(info: &DataFileInfo, stored: &[u8], limit: u64) -> Result<Ve
         Ok(CompressionType::Snappy) => return Err(SliceError::Unsupported("Snappy compression")),
         Err(_) => return Err(SliceError::Unsupported("an unknown compression")),
     };
-    let hash: [u8; 32] = Sha256::digest(&plain);
+    verify_hash(info, Sha256::digest(&plain))?;
+    let mut records = RecordCheck::default();
+    records.add(info, &plain)?;
+    records.finish(info)?;
+    Ok(plain)
+}
+
+pub(super) fn verify_hash(info: &DataFileInfo, hash: [u8; 32]) -> Result<(), SliceError> {
     if info.sha256[..] != hash {
         return Err(SliceError::Sha256 {
             expected: hex::encode(&info.sha256),
             found: hex::encode(hash),
         });
     }
-    verify_records(info, &plain)?;
-    Ok(plain)
+    Ok(())
 }
 
-fn verify_records(info: &DataFileInfo, plain: &[u8]) -> Result<(), SliceError> {
-    let cf = Cf::parse(&info.cf).ok_or_else(|| SliceError::UnknownCf(info.cf.clone()))?;
-    let mut crc64xor = Crc64Xor::default();
-    let mut index = 0;
-    for record in RecordIter::new(plain) {
-        let (key, value) = record?;
-        let (_, ts) = split_versioned(key).map_err(|source| SliceError::Key { index, source })?;
-        let outside = |what| Err(SliceError::OutOfBounds { index, what });
-        if ts.get() < info.min_ts || ts.get() > info.max_ts {
-            return outside("ts");
-        }
-        if key < &info.start_key[..] || key > &info.end_key[..] {
-            return outside("key");
-        }
-        if cf == Cf::Write && !value.is_empty() {
-            let start_ts =
-                start_ts_of(value).map_err(|source| SliceError::Write { index, source })?;
-            if start_ts.get().max(1) < info.min_begin_ts_in_default_cf {
-                return outside("start ts");
+/// Compares the records of a slice with its metadata.
+#[derive(Default)]
+pub(super) struct RecordCheck {
+    crc64xor: Crc64Xor,
+    count: u64,
+}
+
+impl RecordCheck {
+    /// Checks the next whole records.
+    pub fn add(&mut self, info: &DataFileInfo, plain: &[u8]) -> Result<(), SliceError> {
+        let cf = Cf::parse(&info.cf).ok_or_else(|| SliceError::UnknownCf(info.cf.clone()))?;
+        for record in RecordIter::new(plain) {
+            let index = self.count;
+            let (key, value) = record?;
+            let (_, ts) =
+                split_versioned(key).map_err(|source| SliceError::Key { index, source })?;
+            let outside = |what| Err(SliceError::OutOfBounds { index, what });
+            if ts.get() < info.min_ts || ts.get() > info.max_ts {
+                return outside("ts");
             }
+            if key < &info.start_key[..] || key > &info.end_key[..] {
+                return outside("key");
+            }
+            if cf == Cf::Write && !value.is_empty() {
+                let start_ts =
+                    start_ts_of(value).map_err(|source| SliceError::Write { index, source })?;
+                if start_ts.get().max(1) < info.min_begin_ts_in_default_cf {
+                    return outside("start ts");
+                }
+            }
+            self.crc64xor.add(key, value);
+            self.count += 1;
         }
-        crc64xor.add(key, value);
-        index += 1;
+        Ok(())
     }
-    if i64::try_from(index) != Ok(info.number_of_entries) {
-        return Err(SliceError::Count {
-            expected: info.number_of_entries,
-            found: index,
-        });
+
+    /// Checks the totals.
+    pub fn finish(self, info: &DataFileInfo) -> Result<(), SliceError> {
+        if i64::try_from(self.count) != Ok(info.number_of_entries) {
+            return Err(SliceError::Count {
+                expected: info.number_of_entries,
+                found: self.count,
+            });
+        }
+        if info.crc64xor != 0 && info.crc64xor != self.crc64xor.get() {
+            return Err(SliceError::Crc64Xor {
+                expected: info.crc64xor,
+                found: self.crc64xor.get(),
+            });
+        }
+        Ok(())
     }
-    if info.crc64xor != 0 && info.crc64xor != crc64xor.get() {
-        return Err(SliceError::Crc64Xor {
-            expected: info.crc64xor,
-            found: crc64xor.get(),
-        });
-    }
-    Ok(())
 }
 
 #[cfg(test)]

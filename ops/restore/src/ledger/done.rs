@@ -44,8 +44,12 @@ pub(crate) struct Done {
     /// The records that the whole log had when the partition was read. Absent if an older version restored it.
     pub planned_records: Option<u64>,
     /// How the target was compared. Older versions always read it back.
-    #[serde(default)]
+    #[serde(default = "read_back")]
     pub verified_by: Method,
+}
+
+fn read_back() -> Method {
+    Method::ReadBack
 }
 
 impl Done {
@@ -75,7 +79,7 @@ impl Done {
             recuts: report.recuts,
             volumes,
             planned_records: None,
-            verified_by: Method::default(),
+            verified_by: read_back(),
         }
     }
 
@@ -86,6 +90,7 @@ impl Done {
         Some(RestoredPartition {
             partition,
             ranges: Vec::new(),
+            is_confirmed: false,
             log_records: self.log_records,
             superseded: self.superseded,
             report: Report {

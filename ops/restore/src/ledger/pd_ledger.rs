@@ -82,8 +82,8 @@ struct State {
     has_joined: bool,
     /// Partitions that were done before this process began, and that it has verified again.
     verified_again: BTreeSet<usize>,
-    /// Whether only a checksum has confirmed one of the others.
-    relies_on_checksum: bool,
+    /// The weakest method that has confirmed one of the others.
+    weakest_method: Option<Method>,
 }
 
 impl<'a> PdLedger<'a> {
@@ -133,10 +133,17 @@ impl<'a> PdLedger<'a> {
 
     /// The weakest method by which a process has verified a partition, once the restore is done.
     pub fn verified_by(&self) -> Method {
-        if self.state.lock().relies_on_checksum {
-            Method::Checksum
-        } else {
-            self.method
+        let weakest = self.state.lock().weakest_method;
+        weakest
+            .unwrap_or(Method::ReadBack)
+            .max(self.method_of_ledger())
+    }
+
+    /// The method for the partitions that the engine has not confirmed.
+    fn method_of_ledger(&self) -> Method {
+        match self.method {
+            Method::ReadBack | Method::Changes => Method::ReadBack,
+            Method::Checksum => Method::Checksum,
         }
     }
 
@@ -290,7 +297,11 @@ impl<'a> PdLedger<'a> {
         let volumes = self.state.lock().volumes.get(&number).cloned();
         let mut done = Done::of(partition, volumes);
         done.planned_records = Some(self.planned_records);
-        done.verified_by = self.method;
+        done.verified_by = if partition.is_confirmed {
+            Method::Changes
+        } else {
+            self.method_of_ledger()
+        };
         let operations = vec![
             op::put(key, json::encode(&done)),
             op::delete(self.backlog.taken_key(number)),
@@ -390,8 +401,9 @@ impl<'a> PdLedger<'a> {
                 self.set_volumes(partition.partition, volumes);
             }
             let mut state = self.state.lock();
-            state.relies_on_checksum |= done.verified_by == Method::Checksum
-                && !state.verified_again.contains(&partition.partition);
+            if !state.verified_again.contains(&partition.partition) {
+                state.weakest_method = state.weakest_method.max(Some(done.verified_by));
+            }
             all.insert(partition.partition, partition);
         }
         if all.len() != self.state.lock().partitions {

@@ -30,7 +30,7 @@ use super::storage_watchdog::StorageWatchdog;
 use crate::checks;
 use crate::identity::Identity;
 use crate::ledger::{PdLedger, Plan, WorkerRole};
-use crate::proof::Verifier;
+use crate::proof::{Method, Verifier};
 use crate::proven_ledger::ProvenLedger;
 use crate::registration::Registration;
 use crate::snapshot_fetch::SnapshotFetch;
@@ -226,6 +226,7 @@ impl Session<'_> {
         };
         let target_options = TargetOptions {
             snapshot,
+            confirms_changes: start.verification == Method::Changes,
             stalls: self.stalls.clone(),
             command: Some(&self.command),
             ..TargetOptions::default()
