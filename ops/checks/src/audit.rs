@@ -22,7 +22,7 @@ use pitr_format::finding::{Finding, FindingKind};
 use pitr_notation::time;
 use pitr_snapshots::key_parts::{self, KeyPart};
 
-use self::judgment::{Judgment, judge};
+use self::judgment::{Judgment, Unproven, judge};
 use super::difference::last_compared;
 use super::differing_keys::{Differences, Runs};
 pub use super::replayed_state::{AuditPart, AuditedPart};
@@ -238,7 +238,7 @@ impl Plan {
             let has_failed = judgment
                 .unproven
                 .iter()
-                .any(|(keys, _)| *keys == Default::default());
+                .any(|it| it.keys == Default::default());
             if unproven_since.is_none() || !has_failed {
                 catalog.retain_findings(|it| !is_earlier(it));
                 findings::put(catalog, &self.unproven(catalog, judgment, unproven_since));
@@ -265,7 +265,15 @@ impl Plan {
     fn unproven(&self, catalog: &Catalog, judgment: &Judgment, since: Option<Ts>) -> Vec<Finding> {
         let at = self.snapshot.at;
         let mut found: Vec<Finding> = Vec::new();
-        for ((start, end), reason) in &judgment.unproven {
+        for Unproven {
+            keys: (start, end),
+            after,
+            reason,
+        } in &judgment.unproven
+        {
+            if after.is_some_and(|after| is_lost_history(catalog, after)) {
+                continue;
+            }
             let mut detail = format!(
                 "the log could not be compared with the snapshot of {}",
                 time::show(at).to_second()
@@ -280,7 +288,7 @@ impl Plan {
                     [start, end].map(|key| Bytes::from(hex::decode(key).unwrap_or_default()));
                 let keys = (start, end);
                 let from = self.after.unwrap_or(at).max(last_compared(catalog, &keys));
-                let from = since.unwrap_or(from);
+                let from = since.unwrap_or(from).max(after.unwrap_or_default());
                 match found.last_mut() {
                     _ if from >= at => {}
                     Some(last) if last.from == from && last.end == keys.0 => last.end = keys.1,
@@ -292,6 +300,12 @@ impl Plan {
         }
         found
     }
+}
+
+/// Returns whether a gap that begins at this time is one that no object can fill, and that every copy has too.
+fn is_lost_history(catalog: &Catalog, after: Ts) -> bool {
+    let mut findings = catalog.findings().iter();
+    findings.any(|it| it.kind == FindingKind::HistoryLost && (it.from..it.to).contains(&after))
 }
 
 fn is_loss(failure: &Failure) -> bool {

@@ -30,6 +30,8 @@ pub struct Expiry {
     pub safeguards: Safeguards,
     /// If the caller reads snapshots: the folders that it has found intact, and how long ago.
     pub intact: Option<Vec<(String, Duration)>>,
+    /// Nothing after this time is deleted, even if it has expired.
+    pub until: Option<Ts>,
 }
 
 /// The result of an [`Expiry`].
@@ -37,8 +39,8 @@ pub struct Expiry {
 pub struct Expired {
     /// The snapshot before which nothing is left, if that is known.
     pub deleted_before: Option<Ts>,
-    /// The folder of a snapshot that the caller has to read before anything is deleted.
-    pub unread: Option<String>,
+    /// The time and the folder of a snapshot that the caller has to read before anything is deleted.
+    pub unread: Option<(Ts, String)>,
     /// The snapshot whose pending audit reads that one anyway.
     pub read_by_audit_of: Option<Ts>,
 }
@@ -54,6 +56,7 @@ impl Expiry {
             .known_checkpoint
             .map_or(checkpoint, |known| known.min(checkpoint));
         let start = start_of_period(checkpoint, time::local_now(), self.period);
+        let start = start.min(self.until.unwrap_or(Ts::MAX));
         let snapshots = base::list(timeline.storage()).await?;
         let needed = snapshots.iter().map(|(at, _)| *at).rfind(|at| *at <= start);
         if needed.is_none() && !timeline.archive().catalog().holds.is_empty() {
@@ -92,7 +95,7 @@ impl Expiry {
                 .next_audit(plan.timeline.archive(), &plan.history.facts);
             return Ok(Expired {
                 deleted_before: None,
-                unread: Some(folder.clone()),
+                unread: Some((*at, folder.clone())),
                 read_by_audit_of: next_audit
                     .filter(|(previous, _)| previous == at)
                     .map(|(_, next)| next),

@@ -213,11 +213,15 @@ impl Upkeep<'_> {
 }
 
 fn record(state: &mut State, cursor: &Cursor, difference: Option<String>, ended: Option<Ts>) {
-    if let Some(difference) = difference.filter(|_| state.data.doubt(Cause::Difference).is_none()) {
+    // If the archive does without log that the standby has applied unproven, that log is the cause, and a reload needs no decision.
+    let unproven = state.data.position().and_then(|it| it.unproven.as_ref());
+    let cause = match unproven.zip(cursor.since) {
+        Some((unproven, since)) if Ts::new(since) > unproven.after => Cause::Bypass,
+        _ => Cause::Difference,
+    };
+    if let Some(difference) = difference.filter(|_| state.data.doubt(cause).is_none()) {
         tracing::error!(difference, "the standby differs from the archive");
-        state
-            .data
-            .add_doubt(Cause::Difference, difference, Ts::ZERO);
+        state.data.add_doubt(cause, difference, Ts::ZERO);
     }
     state.comparing = ended.is_none().then(|| cursor.clone());
     let Some(ended) = ended else {

@@ -189,6 +189,7 @@ impl<H: Host> Job<H> for RetentionJob {
                 failed_restore: self.routine.cadence().reads_back && !is_full,
             },
             intact: Some(audited.unwrap_or_default()),
+            until: None,
         };
         let mut expired = self.expire(host, expiry.clone()).await?;
 
@@ -198,12 +199,17 @@ impl<H: Host> Job<H> for RetentionJob {
             && expired
                 .read_by_audit_of
                 .is_some_and(|at| time::lag(now, at) < self.period / 4);
-        if let Some(folder) = expired.unread.take().filter(|_| !waits) {
+        if let Some((at, folder)) = expired.unread.take().filter(|_| !waits) {
             let (damage, began) = read_snapshot(host, NAME, &folder, |_| None).await?;
             require_intact(damage, &storage.uri())?;
             require_recent(time::lag(now, began), &folder)?;
             expiry.intact = Some(vec![(folder, Duration::ZERO)]);
-            expired = self.expire(host, expiry).await?;
+            expired = self.expire(host, expiry.clone()).await?;
+            // A pin has moved past the next snapshot meanwhile, and may do so during every read.
+            if expired.unread.is_some() {
+                expiry.until = Some(at);
+                expired = self.expire(host, expiry).await?;
+            }
         }
         if self.frees_storage {
             self.store_period(host, &read_catalog(host).await?).await?;

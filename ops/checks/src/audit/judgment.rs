@@ -18,15 +18,32 @@ pub(super) struct Judgment {
     pub outcome: Outcome,
     /// Whether the log has lacked changes that nothing else explains, even if their findings exist already.
     pub has_differed: bool,
-    /// The keys whose log is neither confirmed nor known to be wrong, with the reason.
-    pub unproven: Vec<(RawRange, String)>,
+    pub unproven: Vec<Unproven>,
+}
+
+/// Keys whose log is neither confirmed nor known to be wrong.
+pub(super) struct Unproven {
+    pub keys: RawRange,
+    /// The start of the gap that explains them, if their earlier log is not in doubt.
+    pub after: Option<Ts>,
+    pub reason: String,
+}
+
+impl Unproven {
+    fn new(keys: RawRange, reason: String) -> Self {
+        Unproven {
+            keys,
+            after: None,
+            reason,
+        }
+    }
 }
 
 impl Judgment {
     /// The log of all keys remains unproven.
     pub fn not_compared(reason: String) -> Self {
         Judgment {
-            unproven: vec![(RawRange::default(), reason.clone())],
+            unproven: vec![Unproven::new(RawRange::default(), reason.clone())],
             outcome: Outcome::NotCompared(reason),
             has_differed: false,
         }
@@ -91,8 +108,15 @@ pub(super) fn judge(differences: &Differences, origins: [Origin; 2], facts: &Fac
                 has_differed = true;
                 unconfirmed = Some("it differs by changes that are already recorded".to_owned());
             }
+            // The gap is absent from a copy that has the object, and ends with a repair. These keys were not compared either way.
+            Explanation::Certain(gap) if gap.cause.is_loss() => unproven.push(Unproven {
+                after: Some(gap.after),
+                ..Unproven::new(range.bounds(), doubts::describe(&gap))
+            }),
             Explanation::Certain(gap) => unconfirmed = unconfirmed.or(Some(doubts::describe(&gap))),
-            Explanation::Possible(gap) => unproven.push((range.bounds(), doubts::describe(&gap))),
+            Explanation::Possible(gap) => {
+                unproven.push(Unproven::new(range.bounds(), doubts::describe(&gap)))
+            }
             Explanation::RangeDelete => {}
         }
     }
@@ -110,7 +134,7 @@ pub(super) fn judge(differences: &Differences, origins: [Origin; 2], facts: &Fac
         let reason = "it differs in keys that TiDB may have dropped or ingested, and has no readable schema that shows this";
         unconfirmed = Some(reason.to_owned());
         if !ingest.is_some_and(|gap| is_dated_after(range, gap)) && !case.is_range_delete(range) {
-            unproven.push((range.bounds(), reason.to_owned()));
+            unproven.push(Unproven::new(range.bounds(), reason.to_owned()));
         }
     }
     if differences.new_index_entries.count() > 0 && ingest.is_none() {
@@ -118,7 +142,7 @@ pub(super) fn judge(differences: &Differences, origins: [Origin; 2], facts: &Fac
             Some("the log lacks entries of a new index, and no ingest is recorded".to_owned());
     }
 
-    let reason = unproven.first().map(|(_, reason)| reason.clone());
+    let reason = unproven.first().map(|it| it.reason.clone());
     Judgment {
         has_differed: has_differed || !found.is_empty(),
         unproven,
@@ -345,7 +369,7 @@ mod tests {
             (&range_delete, 2, None, ("not compared", true)),
             (&range_delete, 1, Some(120), ("differs", false)),
             (&range_delete, 1, Some(170), ("differs", false)),
-            (&gap, 0, Some(155), ("not compared", false)),
+            (&gap, 0, Some(155), ("not compared", true)),
             (&gap, 1, None, ("not compared", true)),
             (&gap, 1, Some(120), ("differs", true)),
         ];

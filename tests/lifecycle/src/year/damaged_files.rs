@@ -3,6 +3,7 @@
 use std::ops::Range;
 
 use pitr_catalog::{catalog, snapshot_folders};
+use pitr_failure::Failure;
 use pitr_format::object_name::{LOG_SUFFIX, META_DIR, MetaName, ROOT_DIR};
 use rand::RngExt;
 
@@ -15,9 +16,14 @@ use crate::{Invariant, Violation};
 
 /// A file whose damage the catalog does not have yet.
 pub(super) struct DamagedFile {
-    pub path: String,
+    path: String,
     /// Its positions in the list of losses.
     losses: Range<usize>,
+}
+
+pub(super) fn names_any(failure: &Failure, files: &[DamagedFile]) -> bool {
+    let text = failure.to_string();
+    files.iter().any(|file| text.contains(&file.path))
 }
 
 impl Run<'_> {
@@ -53,6 +59,12 @@ impl Run<'_> {
             _ => WEEK,
         };
         let deadline = later(self.now(), limit);
+        if kind == DataFile::Snapshot {
+            let mut snapshots = self.intact_snapshots().into_iter();
+            let previous = snapshots.rfind(|at| *at < times.up_to);
+            self.losses
+                .replace_origin(times.up_to, previous.unwrap_or(self.world.start));
+        }
         let first = self.losses.0.len();
         let mut add = |what, times| {
             self.losses.0.push(Loss {

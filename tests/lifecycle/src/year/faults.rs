@@ -149,7 +149,9 @@ impl Run<'_> {
         let [.., previous, at] = snapshots[..] else {
             return;
         };
-        if !self.year.snapshots_by_need && self.since(previous) > self.retention() {
+        let list = snapshot_folders::list_path(&snapshot_folders::of_whole(previous));
+        let is_stored = self.world.storage.contents().objects.contains_key(&list);
+        if !is_stored || (!self.year.snapshots_by_need && self.since(previous) > self.retention()) {
             return;
         }
 
@@ -158,6 +160,7 @@ impl Run<'_> {
         if self.world.lose_newest(is_file) {
             let times = Interval::new(at.prev(), at);
             self.losses.add(Lost::SnapshotFile, times, self.now());
+            self.losses.replace_origin(at, previous);
         }
     }
 

@@ -48,6 +48,15 @@ impl Losses {
         });
     }
 
+    /// The audit must replay the log from the `previous` snapshot instead of one that is lost.
+    pub fn replace_origin(&mut self, lost: Ts, previous: Ts) {
+        for loss in &mut self.0 {
+            if matches!(loss.what, Lost::Commit(_)) && loss.times.after == lost {
+                loss.times.after = previous;
+            }
+        }
+    }
+
     /// Returns whether the snapshot is the first one that has a hidden commit.
     pub fn reveal_by_snapshot(&mut self, at: Ts) -> bool {
         let has_hidden = self.hidden_keys().next().is_some();
@@ -91,6 +100,18 @@ impl Losses {
                 && loss.times.after < at
                 && newest < Some(&loss.times.up_to)
         })
+    }
+
+    /// Whether it is a commit at a time that can never be restored, because GC had removed earlier ones.
+    pub fn is_behind_lost_history(&self, commit: &Loss, snapshots: &[Ts]) -> bool {
+        let at = commit.times.up_to;
+        let origin = snapshots.iter().rfind(|snapshot| **snapshot < at);
+        matches!(commit.what, Lost::Commit(_))
+            && self.0.iter().any(|loss| {
+                loss.what == Lost::History
+                    && loss.times.after < at
+                    && origin < Some(&loss.times.up_to)
+            })
     }
 
     /// Whether a commit of this key was ever hidden.

@@ -14,6 +14,7 @@ use pitr_recovery_window::last_runs::{LastRun, Outcome};
 use rand::RngExt;
 use rand::seq::IndexedRandom;
 
+use super::damaged_files::names_any;
 use super::losses::Lost;
 use super::{PROTECTION_LIMIT, Run, earlier};
 use crate::answers::{Answer, Data, require_cause, text_of};
@@ -74,7 +75,9 @@ impl Run<'_> {
             samples.extend(lost.filter(|at| offers.contains(at)));
 
             for at in samples {
-                let is_exact = self.check_restore(&storage, at).await?;
+                let is_exact = self
+                    .check_restore(&storage, at, Some(&at) == edges.first())
+                    .await?;
                 if is_exact && offers.defect.is_none() && Some(&at) == edges.last() {
                     offers.exact_end = Some(at);
                 }
@@ -162,14 +165,25 @@ impl Run<'_> {
     }
 
     /// Returns whether the restore is exact and right. It leaves no trace, so only the jobs can find a loss.
-    async fn check_restore(&mut self, storage: &ModelStorage, at: Ts) -> Result<bool, Violation> {
+    async fn check_restore(
+        &mut self,
+        storage: &ModelStorage,
+        at: Ts,
+        is_oldest: bool,
+    ) -> Result<bool, Violation> {
         self.report.restores += 1;
         let world = &*self.world;
         let question = world.question(storage, Some(at), Selection::All);
-        let answer = match world
-            .restore(storage.fork(), &question, Begin::Newest)
-            .await
-        {
+        let fork = storage.fork();
+        let mut restored = world.restore(fork.clone(), &question, Begin::Newest).await;
+        // A proof also reads later metas. The first attempt records one that is unreadable, and the second passes it.
+        let is_repeated = restored
+            .as_ref()
+            .is_err_and(|it| names_any(it, &self.damaged_files));
+        if is_repeated {
+            restored = world.restore(fork, &question, Begin::Newest).await;
+        }
+        let answer = match restored {
             Ok(answer) => answer,
             Err(failure) => {
                 let mut undetected = self.losses.undetected(at, self.last_turn);
@@ -181,6 +195,11 @@ impl Run<'_> {
             }
         };
 
+        // The restore has fallen back on an older snapshot, and says what that lacks.
+        let mut undetected = self.losses.undetected(at, self.last_turn);
+        if answer.is_inexact && undetected.any(|lost| lost == Lost::SnapshotFile) {
+            return Ok(false);
+        }
         let Data::Pairs(found) = &answer.data else {
             panic!("a restore into a map returns its keys");
         };
@@ -194,12 +213,12 @@ impl Run<'_> {
             };
             judged.retain(|key, _| truth.contains_key(key) || !may_reappear(key));
         }
-        // Where it cannot replay the log, it knows no time at all.
-        if !answer.is_success
-            && self
+        // Where it cannot replay the log, it knows no time at all. A derived snapshot that begins the log has no earlier time either.
+        let is_undated = (is_oldest && self.year.derives_snapshots)
+            || self
                 .losses
-                .prevent_replay(self.snapshot_after(at), &self.intact_snapshots())
-        {
+                .prevent_replay(self.snapshot_after(at), &self.intact_snapshots());
+        if !answer.is_success && is_undated {
             judged.retain(|key, _| !self.losses.has_hidden(key));
             let truth = world.model.at(at).into_iter();
             judged.extend(truth.filter(|(key, _)| self.losses.has_hidden(key)));
@@ -213,7 +232,7 @@ impl Run<'_> {
                 answer.warnings
             ));
         }
-        Ok(answer.warnings.is_empty() && *found == world.model.at(at))
+        Ok(!is_repeated && answer.warnings.is_empty() && *found == world.model.at(at))
     }
 
     fn name_of(&self, storage: &ModelStorage) -> &'static str {

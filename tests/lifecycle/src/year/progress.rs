@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use pitr_catalog::catalog;
 use pitr_format::Ts;
+use pitr_format::catalog::MARKER;
 use pitr_format::claim::CLAIM_DIR;
 use pitr_format::finding::{Finding, FindingKind};
 use pitr_format::object_name::{LOG_SUFFIX, META_DIR};
@@ -80,7 +81,9 @@ impl Run<'_> {
         let snapshots = self.intact_snapshots();
         let is_unfounded = |found: &&Finding| match found.kind {
             FindingKind::Uncompared => !self.losses.prevent_replay(found.to, &snapshots),
-            _ => !losses.iter().any(|loss| describes(found, loss)),
+            _ => !losses
+                .iter()
+                .any(|loss| describes(found, loss, self.year.setup.is_encrypted)),
         };
         if let Some(found) = findings.iter().find(is_unfounded) {
             return Invariant::NoFalseAlarm.violated(format!("nothing has caused {found:?}"));
@@ -89,8 +92,11 @@ impl Run<'_> {
         let is_overlooked = |loss: &&Loss| {
             matches!(loss.what, Lost::History | Lost::Commit(_))
                 && loss.deadline <= self.last_turn
+                && !self.losses.is_behind_lost_history(loss, &snapshots)
                 && self.since(loss.times.up_to) < self.retention()
-                && !findings.iter().any(|found| describes(found, loss))
+                && !findings
+                    .iter()
+                    .any(|found| describes(found, loss, self.year.setup.is_encrypted))
         };
         if let Some(loss) = losses.iter().find(is_overlooked) {
             return Invariant::LossesAreRecorded
@@ -117,7 +123,10 @@ impl Run<'_> {
         let is_small = |path: &&String| {
             let is_lost_claim =
                 path.starts_with(CLAIM_DIR) && !contents.objects.contains_key(*path);
+            // Only its existence matters.
+            let is_cut_marker = *path == MARKER && contents.objects.contains_key(*path);
             !is_lost_claim
+                && !is_cut_marker
                 && !path.starts_with(META_DIR)
                 && !path.ends_with(LOG_SUFFIX)
                 && !path.ends_with(".sst")
@@ -175,8 +184,9 @@ impl Run<'_> {
     }
 }
 
-/// Whether a finding has the kind, the keys and the times of a loss.
-fn describes(found: &Finding, loss: &Loss) -> bool {
+/// Whether a finding has the kind, the keys and the times of a loss. An encrypted archive records only a range around the key.
+fn describes(found: &Finding, loss: &Loss, is_encrypted: bool) -> bool {
+    let has_key = |key: &str| found.start <= key && (found.end.is_empty() || found.end > key);
     match loss.what {
         Lost::History => {
             found.kind == FindingKind::HistoryLost
@@ -184,12 +194,11 @@ fn describes(found: &Finding, loss: &Loss) -> bool {
                 && loss.times.up_to <= found.to
         }
         Lost::Commit(key) if found.kind == FindingKind::Uncompared => {
-            let has_key = found.start <= key && (found.end.is_empty() || found.end > key);
-            has_key && found.from < loss.times.up_to && loss.times.up_to <= found.to
+            has_key(key) && found.from < loss.times.up_to && loss.times.up_to <= found.to
         }
         Lost::Commit(key) => {
             found.kind == FindingKind::Difference
-                && found.start == key
+                && (found.start == key || (is_encrypted && has_key(key)))
                 && (loss.times.after..loss.times.up_to).contains(&found.from)
                 && loss.times.up_to <= found.to
         }

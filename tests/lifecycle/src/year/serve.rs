@@ -14,7 +14,7 @@ use pitr_jobs::{
 };
 use pitr_tikv::Source;
 
-use super::damaged_files::DamagedFile;
+use super::damaged_files::names_any;
 use super::{DAY, Run, Year, later};
 use crate::answers::require_cause;
 use crate::commands::expire_locks;
@@ -166,8 +166,7 @@ impl Run<'_> {
             let checked = serve.check.run_if_due(&host).await;
             self.last_check = host.now;
             if let Err(failure) = &checked {
-                let names = |file: &DamagedFile| failure.to_string().contains(&file.path);
-                self.has_seen_failure |= self.damaged_files.iter().any(names);
+                self.has_seen_failure |= names_any(failure, &self.damaged_files);
             }
             let is_excused =
                 |failure: &Failure| is_fault_recent && self.world.may_be_unconfirmed(failure);

@@ -14,6 +14,9 @@ use crate::{Invariant, Violation};
 /// For the catalog, the claim, seals, the index and all other objects that are no data. They must not grow with the age of an archive.
 /// A second copy stores its catalog eight times, each with the heads of about ten snapshots.
 const OVERHEAD_BYTES: usize = 64 << 10;
+/// While damaged snapshots keep older ones from expiring, the catalogs have more heads than that.
+const USUAL_SNAPSHOTS: usize = 10;
+const HEAD_BYTES: usize = 4 << 10;
 
 /// When each object with data was first seen in the archive, and its size.
 #[derive(Default)]
@@ -36,6 +39,15 @@ impl Writes {
     fn bytes_since(&self, time: Ts) -> usize {
         let writes = self.0.values().filter(|(at, _)| *at >= time);
         writes.map(|(_, bytes)| bytes).sum()
+    }
+
+    fn snapshots_since(&self, time: Ts) -> usize {
+        let is_list =
+            |path: &str| folder_of(path).is_some_and(|(_, folder)| list_path(&folder) == path);
+        let writes = self.0.iter();
+        writes
+            .filter(|(path, (at, _))| *at >= time && is_list(path))
+            .count()
     }
 
     fn is_older(&self, path: &str, time: Ts) -> bool {
@@ -85,7 +97,11 @@ impl Run<'_> {
         }
         // The flush before a snapshot may have the values of later commits.
         let oldest = needed.map_or(Ts::ZERO, |at| earlier(at, LONG_STEP + PROTECTION_LIMIT));
-        let bound = self.writes.bytes_since(oldest) + OVERHEAD_BYTES;
+        let more_heads = self
+            .writes
+            .snapshots_since(oldest)
+            .saturating_sub(USUAL_SNAPSHOTS);
+        let bound = self.writes.bytes_since(oldest) + OVERHEAD_BYTES + more_heads * HEAD_BYTES;
 
         for (name, storage) in [
             ("the archive", &self.world.storage),

@@ -153,6 +153,38 @@ fn a_hidden_commit_before_a_gap_is_found_or_unproven() {
 }
 
 #[test]
+fn a_copy_and_a_standby_do_not_trust_the_log_that_the_audit_could_not_read() {
+    for loss in [
+        Fault::Unreadable(DataFile::EmptyMeta, 3, ReadFault::ColdTier),
+        Fault::FlippedBit(DataFile::Log, 1),
+    ] {
+        let year = Year {
+            has_copy: true,
+            has_standby: true,
+            ..weeks(
+                false,
+                &[
+                    (3, Fault::HiddenCommit(0)),
+                    (3, loss),
+                    (3, Fault::HiddenCommit(1)),
+                ],
+            )
+        };
+        year.run(None).unwrap();
+    }
+}
+
+#[test]
+fn a_pin_that_moves_during_every_read_does_not_stop_retention() {
+    let year = Year {
+        days: 8,
+        faults: Vec::new(),
+        ..Year::of_seed(9)
+    };
+    year.run(None).unwrap();
+}
+
+#[test]
 fn a_damaged_meta_without_records_costs_no_earlier_time() {
     let year = weeks(false, &[(4, Fault::FlippedBit(DataFile::EmptyMeta, 0))]);
     assert_eq!(year.run(None).unwrap().found_files, 1);
