@@ -177,8 +177,14 @@ where
         timeline.job_time = Some(now);
 
         let result = Box::pin(work(timeline.clone())).await;
-        let mut unreadable = probe.found();
-        unreadable.retain(|it| !timeline.archive().catalog().is_damaged(&it.object));
+        let mut unreadable = Vec::new();
+        for damage in probe.found() {
+            let is_new = !timeline.archive().catalog().is_damaged(&damage.object);
+            // A truncation deletes an expired object although it cannot read it.
+            if is_new && !matches!(timeline.storage().head(&damage.object).await, Ok(None)) {
+                unreadable.push(damage);
+            }
+        }
         if !unreadable.is_empty() {
             Box::pin(timeline.report_damage(&unreadable)).await?;
         }

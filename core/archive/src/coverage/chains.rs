@@ -27,6 +27,18 @@ pub(super) struct SeenMeta {
 }
 
 impl SeenMeta {
+    /// A meta of a chain whose content is unavailable. It proves nothing itself, but the next notes repeat what it has covered.
+    pub fn of_name(path: &str) -> Option<Self> {
+        let name = MetaName::parse(path).ok()?;
+        Some(SeenMeta {
+            store_id: i64::try_from(name.store_id?).ok()?,
+            link: Some(ChainLink::of(path)?),
+            name: Some(name),
+            note: None,
+            lost: None,
+        })
+    }
+
     /// Whether another cluster wrote it, from which the archive was taken back.
     pub fn is_in(&self, moved_out: &MovedOut) -> bool {
         let claim = self.note.as_ref().map(|note| note.claim);

@@ -34,8 +34,8 @@ use pitr_format::{EncodedRange, Ts, ts};
 
 use self::bounds::begin_of;
 pub use self::bounds::ranges_of;
-use self::chains::Chains;
 pub use self::chains::MissingMetas;
+use self::chains::{Chains, SeenMeta};
 use self::late_commits::LateCommits;
 use self::map::CoverageMap;
 pub use self::map::Stretch;
@@ -263,6 +263,9 @@ async fn look(
                     late.add_loss(up_to);
                     damage.push(found);
                     damage_times.push((after, up_to));
+                } else if let Some(seen) = SeenMeta::of_name(&path) {
+                    // Otherwise it would count as lost, and with it the time between the previous flush and its first record.
+                    chains.add(&seen, &mut map);
                 }
             }
         }

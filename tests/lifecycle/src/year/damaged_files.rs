@@ -49,7 +49,15 @@ impl Run<'_> {
                 let mut contents = self.world.storage.contents();
                 contents.unreadable.insert(path.clone(), fault);
             }
-            None => self.world.harm(&path, Harm::Changed, self.rng.random()),
+            None => {
+                let place = self.rng.random();
+                let place = if self.is_unused_byte(&path, place) {
+                    0
+                } else {
+                    place
+                };
+                self.world.harm(&path, Harm::Changed, place);
+            }
         }
 
         let limit = match kind {
@@ -80,6 +88,26 @@ impl Run<'_> {
         add(Lost::LogFile, times);
         let losses = first..self.losses.0.len();
         self.damaged_files.push(DamagedFile { path, losses });
+    }
+
+    /// The note of a sidecar's meta repeats the path of a log file for BR's truncation. No reader uses that, and no checksum covers it.
+    fn is_unused_byte(&self, path: &str, place: u16) -> bool {
+        if self.year.setup.is_written_by_tikv || !path.starts_with(META_DIR) {
+            return false;
+        }
+        let contents = self.world.storage.contents();
+        let bytes = &contents.objects[path].bytes;
+        let last = |bytes: &[u8], text: &str| {
+            bytes
+                .windows(text.len())
+                .rposition(|it| it == text.as_bytes())
+        };
+        let Some(end) = last(bytes, LOG_SUFFIX) else {
+            return false;
+        };
+        let start = last(&bytes[..end], ROOT_DIR);
+        let position = usize::from(place) % bytes.len();
+        start.is_some_and(|start| (start..end + LOG_SUFFIX.len()).contains(&position))
     }
 
     /// Returns the retained files with the times that depend on them, the newest first.

@@ -57,9 +57,11 @@ impl Losses {
         }
     }
 
-    /// Returns whether the snapshot is the first one that has a hidden commit.
-    pub fn reveal_by_snapshot(&mut self, at: Ts) -> bool {
-        let has_hidden = self.hidden_keys().next().is_some();
+    /// Returns whether the snapshot has a hidden commit that the `previous` intact one lacks.
+    pub fn reveal_by_snapshot(&mut self, at: Ts, previous: Option<Ts>) -> bool {
+        let is_hidden =
+            |loss: &Loss| matches!(loss.what, Lost::Commit(_)) && previous < Some(loss.times.up_to);
+        let has_hidden = self.0.iter().any(is_hidden);
         for loss in self.0.iter_mut().filter(|loss| loss.deadline == Ts::MAX) {
             loss.deadline = later(at, HOUR);
         }

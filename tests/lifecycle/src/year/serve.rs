@@ -221,7 +221,7 @@ impl Run<'_> {
         if let Some(at) = taken.filter(|_| taken != newest) {
             self.report.snapshots += 1;
             self.snapshot_due_after = None;
-            let differs = self.losses.reveal_by_snapshot(at);
+            let differs = self.losses.reveal_by_snapshot(at, newest);
             if differs || self.failed_audits >= 2 {
                 self.last_fault = at;
             }
