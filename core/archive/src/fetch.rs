@@ -3,7 +3,6 @@
 //! Called by restore, verify and the service.
 
 pub(crate) mod decrypt;
-mod pieces;
 
 use std::fmt::Display;
 
@@ -15,7 +14,6 @@ use pitr_proto::backup::DataFileInfo;
 use pitr_storage::{Storage, StorageError};
 
 use self::decrypt::decrypt_slices;
-pub use self::pieces::Piece;
 use crate::damage::Damage;
 pub use crate::error::FetchError;
 use crate::slices::{Read, Slice};

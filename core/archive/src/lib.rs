@@ -13,6 +13,7 @@
 //! | [`merge`] | external sort within a memory bound |
 //! | `slices` | slices of log objects, and the range requests that read them |
 //! | [`fetch`] | bytes of a request, proved slice by slice |
+//! | [`pieces`] | a large slice, fetched in parts |
 //! | [`stored`] | whole objects, checked against their digests without a key |
 //! | [`table_file`] | reads blocks of a RocksDB table, without RocksDB |
 //! | `upgrade` | reads what earlier formats stored, and deletes it after the migration |
@@ -70,6 +71,8 @@ pub mod migrations;
 pub mod open;
 #[doc(hidden)]
 pub mod packed_list;
+#[doc(hidden)]
+pub mod pieces;
 #[doc(hidden)]
 pub mod plaintext;
 pub mod plan;

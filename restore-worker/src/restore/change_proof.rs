@@ -113,25 +113,25 @@ impl<'a> ChangeProof<'a> {
         })
     }
 
-    /// Reads a partition. If it has [`Loaded::changes`], it must be passed to [`ChangeProof::complete`] once it is written.
+    /// Reads a partition. If it has changes, they must be passed to [`ChangeProof::complete`] once it is written.
     pub async fn load(
         &self,
         partition: usize,
         memory: Reservation,
         sort_bytes: usize,
-    ) -> Result<Loaded, RestoreError> {
+    ) -> Result<(Loaded, Option<Changes>), RestoreError> {
         let summary = self.summary_if_eligible(partition).await;
         let old_versions = match summary {
             Some(_) => OldVersions::Omit,
             None => OldVersions::Read,
         };
         let scratch = self.context.scratch;
-        let mut loaded = self
+        let loaded = self
             .loader
             .load(partition, memory, sort_bytes, scratch, old_versions)
             .await?;
         let Some(summary) = summary.filter(|_| loaded.is_unread) else {
-            return Ok(loaded);
+            return Ok((loaded, None));
         };
 
         let record_bytes = summary.log_bytes / loaded.log_records.max(1);
@@ -140,8 +140,7 @@ impl<'a> ChangeProof<'a> {
         let scratch = scratch.to_owned();
         let save_keys = move || {
             let keys = KeyBatches::write(&loaded.records.write, &scratch, batch_keys)?;
-            loaded.changes = Some(Changes { summary, keys });
-            Ok(loaded)
+            Ok((loaded, Some(Changes { summary, keys })))
         };
         let env = &self.context.options.env;
         env.unblock(save_keys).await.map_err(lost)?

@@ -5,13 +5,13 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use pitr_archive::merge::Sorted;
+use pitr_env::Env;
 use pitr_format::key::decode_prefix;
 use pitr_format::record::{RecordIter, append_record};
 use tempfile::TempDir;
 
 use super::base_files::disk_error;
 use super::changed_keys::encoded;
-use crate::Env;
 use crate::restore::error::{RestoreError, lost};
 
 /// Distinct keys in ascending order, with one file for each batch.

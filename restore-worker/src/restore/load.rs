@@ -8,7 +8,8 @@ use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt};
 use pitr_archive::compacted::is_table;
 use pitr_archive::compacted::table::{Part, Table};
-use pitr_archive::fetch::{FetchError, Piece, fetch};
+use pitr_archive::fetch::{FetchError, fetch};
+use pitr_archive::pieces::Piece;
 use pitr_archive::plan::{Read, ReadLimits, Slice, coalesce};
 use pitr_archive::sorted::recover::{is_sorted, recover};
 use pitr_budget::Reservation;
@@ -16,7 +17,6 @@ use pitr_proto::backup::File;
 use tokio::sync::{Semaphore, SemaphorePermit, mpsc};
 
 use super::base_files::download;
-use super::change_proof::Changes;
 use super::file_groups::FileGroup;
 use super::known_files::{Content, KnownFiles, WatchedRecords};
 use crate::base::Base;
@@ -83,8 +83,6 @@ pub(super) struct Loaded {
     pub known: Option<Vec<Content>>,
     /// Whether that comes from a stored summary, so that the files were not checked.
     pub is_unread: bool,
-    /// Present if the old versions were omitted.
-    pub changes: Option<Changes>,
     /// What was read of the keys that the summary of the snapshot watches.
     pub watched: WatchedRecords,
     /// What was read for it.
@@ -234,7 +232,6 @@ impl<'a> Loader<'a> {
                 is_fetchable,
                 known,
                 is_unread,
-                changes: None,
                 watched,
                 report,
                 directory,

@@ -87,7 +87,6 @@ impl<'a> PartitionWriter<'a> {
             is_fetchable,
             known,
             is_unread,
-            changes: _,
             watched,
             mut report,
             directory,

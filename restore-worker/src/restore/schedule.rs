@@ -2,13 +2,13 @@
 
 use std::pin::pin;
 
-use futures::future::{Either, FusedFuture, try_join_all};
+use futures::future::{FusedFuture, try_join_all};
 use futures::stream::{FuturesOrdered, FuturesUnordered};
 use futures::{FutureExt, StreamExt};
 use pitr_budget::Reservation;
 use tokio::sync::mpsc;
 
-use super::change_proof::ChangeProof;
+use super::change_proof::{ChangeProof, Changes};
 use super::context::Context;
 use super::ledger::{Ledger, RestoredPartition};
 use super::load::{Loaded, Loader, OldVersions};
@@ -105,10 +105,7 @@ impl Schedule<'_> {
                     // Unused shares are offered again: a worker may have to take over from another.
                     let used = offered.drain(..taken.len().min(offered.len()));
                     for (partition, memory) in taken.into_iter().zip(used) {
-                        loading.push_back(match proof {
-                            Some(proof) => Either::Left(proof.load(partition, memory, sort_bytes)),
-                            None => Either::Right(loader.load(partition, memory, sort_bytes, context.scratch, OldVersions::Read)),
-                        });
+                        loading.push_back(self.load(&loader, proof, partition, memory, sort_bytes));
                     }
                 }
                 Some(read) = loading.next(), if !loading.is_empty() => loaded.push(read?),
@@ -120,6 +117,22 @@ impl Schedule<'_> {
         }
     }
 
+    async fn load(
+        &self,
+        loader: &Loader<'_>,
+        proof: Option<&ChangeProof<'_>>,
+        partition: usize,
+        memory: Reservation,
+        sort_bytes: usize,
+    ) -> Result<(Loaded, Option<Changes>), RestoreError> {
+        if let Some(proof) = proof {
+            return proof.load(partition, memory, sort_bytes).await;
+        }
+        let scratch = self.context.scratch;
+        let loading = loader.load(partition, memory, sort_bytes, scratch, OldVersions::Read);
+        Ok((loading.await?, None))
+    }
+
     async fn note(&self, restored: RestoredPartition) -> Result<(), RestoreError> {
         let partition = restored.partition;
         self.ledger.written(restored).await?;
@@ -127,26 +140,28 @@ impl Schedule<'_> {
         Ok(())
     }
 
-    async fn prepare_output(&self, first: &[Loaded]) -> Result<(), RestoreError> {
+    async fn prepare_output(
+        &self,
+        first: &[(Loaded, Option<Changes>)],
+    ) -> Result<(), RestoreError> {
         self.context.progress.check_guard()?;
         self.context.progress.enter(Stage::Ingesting);
         if let Output::Target(target) = self.output {
             let writer = PartitionWriter::new(self.context, target);
             writer.prepare().await?;
-            try_join_all(first.iter().map(|loaded| writer.prefetch(loaded))).await?;
+            try_join_all(first.iter().map(|(loaded, _)| writer.prefetch(loaded))).await?;
         }
         Ok(())
     }
 
     async fn deliver(
         &self,
-        mut loaded: Loaded,
+        (loaded, changes): (Loaded, Option<Changes>),
         proof: Option<&ChangeProof<'_>>,
         free_shares: &mpsc::UnboundedSender<Reservation>,
     ) -> Result<RestoredPartition, RestoreError> {
         match self.output {
             Output::Target(target) => {
-                let changes = loaded.changes.take();
                 let writer = PartitionWriter::new(self.context, target);
                 let written = writer.write(loaded, free_shares).await?;
                 match proof.zip(changes) {

@@ -75,7 +75,7 @@ pub(super) async fn decrypt_slices(
     Ok(data.freeze())
 }
 
-pub(super) fn looks_decrypted(info: &DataFileInfo, stored: &[u8]) -> bool {
+pub(crate) fn looks_decrypted(info: &DataFileInfo, stored: &[u8]) -> bool {
     match info.compression_type() {
         CompressionType::Zstd => stored.starts_with(&ZSTD_MAGIC),
         _ => info.sha256[..] == Sha256::digest(stored)[..],

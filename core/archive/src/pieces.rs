@@ -8,8 +8,8 @@ use pitr_env::Clock;
 use pitr_proto::backup::CompressionType;
 use pitr_storage::Storage;
 
-use super::decrypt::{SliceKeys, looks_decrypted};
-use super::{FetchError, damage_in, fetch};
+use crate::fetch::decrypt::{SliceKeys, looks_decrypted};
+use crate::fetch::{FetchError, damage_in, fetch};
 use crate::slices::{Read, Slice};
 
 /// Consecutive stored bytes of a slice.
