@@ -28,6 +28,9 @@ use super::snapshot_folders::{self, folder_of, list_path};
 use super::{base, truncation_point, upgrade};
 use crate::snapshot_folders::read_optional;
 
+/// More than the log that a truncation leaves before its cut.
+const UNREADABLE_MARGIN_MS: u64 = 24 * 3600 * 1000;
+
 /// The newest unlogged changes and differences before the start of the log remain. A flush of their time may outlast the truncation, and a copy that lags
 /// must not take it without them.
 const EXPIRED_CHANGES: usize = 64;
@@ -272,6 +275,8 @@ pub fn truncate(catalog: &mut Catalog, until: Ts) {
             Some((at, folder)) => {
                 at >= until || snapshots.iter().any(|entry| entry.uses.contains(&folder))
             }
+            // The last metas before the cut remain, and readers pass an unreadable one only while it is recorded.
+            None if damage.is_unreadable => damage.log_until > until.earlier(UNREADABLE_MARGIN_MS),
             None => damage.log_until > until,
         });
 }

@@ -10,7 +10,7 @@ use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
 use pitr_format::catalog::{Catalog, DamagedObject, MAX_DAMAGED_OBJECTS};
 use pitr_format::object_name::{
-    FILE_DIGESTS, MetaName, ROOT_DIR, SNAPSHOT_SUMMARY, oldest_record, snapshot_folder,
+    FILE_DIGESTS, META_DIR, MetaName, ROOT_DIR, SNAPSHOT_SUMMARY, oldest_record, snapshot_folder,
 };
 use pitr_storage::StorageError;
 
@@ -118,6 +118,10 @@ impl Timeline {
                 // Each search passes over all metas.
                 let is_dated = entries.len() < MAX_DAMAGED_OBJECTS;
                 let last = is_dated.then(|| last_dependent_commit(&damage.object, &metas));
+                // A damaged meta may name a file that never existed, at any time. Every proof finds a missing file by itself.
+                if last == Some(None) && self.is_missing_log_file(&damage.object).await {
+                    continue;
+                }
                 last.flatten().or(self.info().log_max)
             } else {
                 (is_of_snapshot(damage) || damage.kind == DamageKind::Unreadable)
@@ -132,6 +136,10 @@ impl Timeline {
             }));
         }
         entries
+    }
+
+    async fn is_missing_log_file(&self, path: &str) -> bool {
+        !path.starts_with(META_DIR) && matches!(self.storage().head(path).await, Ok(None))
     }
 
     /// Returns the names of the metas that may have records from a time on. The paths of all would take hundreds of megabytes.

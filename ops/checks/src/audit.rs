@@ -219,7 +219,14 @@ impl Plan {
         // The comparison may have taken hours, in which a change can have been recorded or the log truncated.
         let current = timeline.clone().reopen().await?;
         let facts = current.inventory(Some(self.snapshot.at)).await?.facts;
-        Ok(judge(&differences, [previous, self.snapshot], &facts))
+        let origins = [previous, self.snapshot];
+        let mut judgment = judge(&differences, origins, &facts);
+        judgment.unproven.extend(judgment::behind_skipped(
+            current.archive().catalog(),
+            origins,
+            &facts,
+        ));
+        Ok(judgment)
     }
 
     /// `read` is a folder whose files were all found intact.

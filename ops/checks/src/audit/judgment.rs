@@ -3,7 +3,7 @@
 use pitr_archive::verdict::{Cause, Facts, Gap, Grade, Origin};
 use pitr_catalog::doubts;
 use pitr_format::Ts;
-use pitr_format::catalog::UnloggedKind;
+use pitr_format::catalog::{Catalog, UnloggedKind};
 use pitr_format::finding::{Finding, FindingKind};
 use pitr_notation::plural::counted;
 use pitr_notation::ranges::RawRange;
@@ -78,6 +78,28 @@ pub(super) fn range_deletes(facts: &Facts, [previous, snapshot]: [Origin; 2]) ->
     let gaps = verdict.gaps().cloned();
     gaps.filter(|gap| gap.cause.is_unlogged(UnloggedKind::RangeDelete))
         .collect()
+}
+
+/// Returns the log behind a damaged snapshot that the audit has skipped, if the replayed state was inexact there. A copy or a repair
+/// continues from that snapshot instead, with another state than the one that was compared.
+pub(super) fn behind_skipped(
+    catalog: &Catalog,
+    [previous, snapshot]: [Origin; 2],
+    facts: &Facts,
+) -> Option<Unproven> {
+    let finished = catalog
+        .snapshots
+        .iter()
+        .filter(|it| it.list_digest.is_some());
+    let skipped = finished
+        .map(|it| it.at)
+        .filter(|at| previous.at < *at && *at < snapshot.at)
+        .find(|at| facts.judge_from(previous, *at).grade >= Grade::Inexact)?;
+    let reason = "the snapshot before it cannot be used".to_owned();
+    Some(Unproven {
+        after: Some(skipped),
+        ..Unproven::new(RawRange::default(), reason)
+    })
 }
 
 pub(super) fn judge(differences: &Differences, origins: [Origin; 2], facts: &Facts) -> Judgment {

@@ -9,7 +9,7 @@ use pitr_archive::sorted::{
 use pitr_archive::{Archive, Damage};
 use pitr_catalog::meanwhile::Watch;
 use pitr_failure::{Code, Failure, code_of, code_of_storage};
-use pitr_format::object_name::LOG_SUFFIX;
+use pitr_format::object_name::{LOG_SUFFIX, oldest_record};
 use pitr_notation::time;
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -142,6 +142,9 @@ impl Backlog {
     ) -> Result<Option<SortedReport>, Failure> {
         loop {
             match sort_next(archive, request, &mut self.unsorted).await {
+                // Its meta has the data key, and the damage is reported with that.
+                Err(SortError::Storage(error))
+                    if error.is_of_key() && is_in_damaged_time(archive, &error.path) => {}
                 Err(error) if is_of_one_object(&error) => self.skipped.push(error),
                 result => return result.map_err(failure),
             }
@@ -171,6 +174,16 @@ impl Backlog {
             None => Ok(()),
         }
     }
+}
+
+fn is_in_damaged_time(archive: &Archive, log_file: &str) -> bool {
+    let at = oldest_record(log_file);
+    let mut times = archive
+        .catalog()
+        .damage
+        .iter()
+        .filter_map(|it| it.log_times());
+    log_file.ends_with(LOG_SUFFIX) && times.any(|(after, up_to)| (after..=up_to).contains(&at))
 }
 
 /// Whether other flushes may be sorted despite this error.

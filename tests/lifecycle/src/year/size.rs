@@ -17,6 +17,8 @@ const OVERHEAD_BYTES: usize = 64 << 10;
 /// While damaged snapshots keep older ones from expiring, the catalogs have more heads than that.
 const USUAL_SNAPSHOTS: usize = 10;
 const HEAD_BYTES: usize = 4 << 10;
+/// The catalogs retain a limited number of findings and range deletes beyond their log, for long-term states.
+const LOSS_BYTES: usize = 1 << 9;
 
 /// When each object with data was first seen in the archive, and its size.
 #[derive(Default)]
@@ -101,7 +103,10 @@ impl Run<'_> {
             .writes
             .snapshots_since(oldest)
             .saturating_sub(USUAL_SNAPSHOTS);
-        let bound = self.writes.bytes_since(oldest) + OVERHEAD_BYTES + more_heads * HEAD_BYTES;
+        let bound = self.writes.bytes_since(oldest)
+            + OVERHEAD_BYTES
+            + more_heads * HEAD_BYTES
+            + self.losses.0.len() * LOSS_BYTES;
 
         for (name, storage) in [
             ("the archive", &self.world.storage),

@@ -175,6 +175,18 @@ fn a_copy_and_a_standby_do_not_trust_the_log_that_the_audit_could_not_read() {
 }
 
 #[test]
+fn years_that_have_failed_hold_until_after_their_fault() {
+    // A flipped bit in the name of a log file, and a hidden commit behind a snapshot that only the copy has intact.
+    for (seed, days) in [(59, 8), (65, 5)] {
+        let mut year = Year::of_seed(seed);
+        year.days = days;
+        year.faults.retain(|(day, _)| *day < days);
+        year.setup.has_target_cluster = false;
+        year.run(None).unwrap();
+    }
+}
+
+#[test]
 fn a_pin_that_moves_during_every_read_does_not_stop_retention() {
     let year = Year {
         days: 8,
