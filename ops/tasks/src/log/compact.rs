@@ -9,7 +9,7 @@ use pitr_archive::sorted::{
 use pitr_archive::{Archive, Damage};
 use pitr_catalog::meanwhile::Watch;
 use pitr_failure::{Code, Failure, code_of, code_of_storage};
-use pitr_format::object_name::{LOG_SUFFIX, oldest_record};
+use pitr_format::object_name::{LOG_SUFFIX, META_DIR, ROOT_DIR, oldest_record};
 use pitr_notation::time;
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -156,9 +156,7 @@ impl Backlog {
         let mut lost = Vec::new();
         for error in std::mem::take(&mut self.skipped) {
             match error {
-                SortError::Damage(damage)
-                    if damage.object.ends_with(LOG_SUFFIX) && !damage.is_newer() =>
-                {
+                SortError::Damage(damage) if is_log_file(&damage.object) && !damage.is_newer() => {
                     lost.push(damage);
                 }
                 other => self.skipped.push(other),
@@ -176,6 +174,11 @@ impl Backlog {
     }
 }
 
+/// A damaged meta may give the name of a log file another ending.
+fn is_log_file(path: &str) -> bool {
+    path.ends_with(LOG_SUFFIX) || (path.starts_with(ROOT_DIR) && !path.starts_with(META_DIR))
+}
+
 fn is_in_damaged_time(archive: &Archive, log_file: &str) -> bool {
     let at = oldest_record(log_file);
     let mut times = archive
@@ -183,7 +186,7 @@ fn is_in_damaged_time(archive: &Archive, log_file: &str) -> bool {
         .damage
         .iter()
         .filter_map(|it| it.log_times());
-    log_file.ends_with(LOG_SUFFIX) && times.any(|(after, up_to)| (after..=up_to).contains(&at))
+    is_log_file(log_file) && times.any(|(after, up_to)| (after..=up_to).contains(&at))
 }
 
 /// Whether other flushes may be sorted despite this error.
