@@ -82,12 +82,22 @@ impl<'a> Opener<'a> {
         self.watch.get_or_try_init(|| Watch::of(archive)).await
     }
 
+    async fn report_if_unreadable(&self, error: &OpenError) {
+        let timeline = &self.source.timeline;
+        if let Some(failed) = storage_error(error)
+            && timeline
+                .known_damage()
+                .iter()
+                .all(|it| it.object != failed.path)
+        {
+            Box::pin(timeline.report_if_unreadable(failed)).await;
+        }
+    }
+
     async fn explain(&self, error: OpenError) -> Failure {
         let timeline = &self.source.timeline;
         let uri = &timeline.info().uri;
-        if let Some(failed) = storage_error(&error) {
-            Box::pin(timeline.report_if_unreadable(failed)).await;
-        }
+        self.report_if_unreadable(&error).await;
         let failure = match (error, &self.source.keys) {
             (OpenError::NotLogged, KeySelection::Ranges(keys)) => {
                 open_failure::not_logged(keys, timeline.ranges()).at(uri)
@@ -330,7 +340,11 @@ impl Hook for Opener<'_> {
                 }
                 of_hook(refusal)
             }
-            other => other,
+            // If another snapshot is tried next, this error is never shown, and every repetition would meet it again.
+            other => {
+                self.report_if_unreadable(&other).await;
+                other
+            }
         }
     }
 }

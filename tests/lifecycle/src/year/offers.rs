@@ -14,7 +14,6 @@ use pitr_recovery_window::last_runs::{LastRun, Outcome};
 use rand::RngExt;
 use rand::seq::IndexedRandom;
 
-use super::damaged_files::names_any;
 use super::losses::Lost;
 use super::{PROTECTION_LIMIT, Run, earlier};
 use crate::answers::{Answer, Data, require_cause, text_of};
@@ -177,9 +176,7 @@ impl Run<'_> {
         let fork = storage.fork();
         let mut restored = world.restore(fork.clone(), &question, Begin::Newest).await;
         // A proof also reads later metas. The first attempt records one that is unreadable, and the second passes it.
-        let is_repeated = restored
-            .as_ref()
-            .is_err_and(|it| names_any(it, &self.damaged_files));
+        let is_repeated = restored.is_err() && !self.damaged_files.is_empty();
         if is_repeated {
             restored = world.restore(fork, &question, Begin::Newest).await;
         }

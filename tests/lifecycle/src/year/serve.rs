@@ -225,7 +225,11 @@ impl Run<'_> {
             if differs || self.failed_audits >= 2 {
                 self.last_fault = at;
             }
-            self.failed_audits = if differs { self.failed_audits + 1 } else { 0 };
+            if differs {
+                self.failed_audits += 1;
+            } else if !self.losses.prevent_replay(at, &self.intact_snapshots()) {
+                self.failed_audits = 0;
+            }
         }
         Ok(())
     }
