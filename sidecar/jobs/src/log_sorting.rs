@@ -257,6 +257,11 @@ mod tests {
         Flushes::of_store(Arc::new(StoreMetas::new(store_id)))
     }
 
+    /// As with real writers, the name begins with the time of the oldest record.
+    fn log_path(hour: u64) -> String {
+        format!("v1/{}-1.log", Ts::compose(hour * HOUR, 1).get())
+    }
+
     /// The log of a store: more than is worth a part, flushed at this hour, with a checkpoint three hours later.
     async fn log(hour: u64) -> SharedStorage {
         let storage = pitr_storage::open_url("memory://").unwrap();
@@ -293,8 +298,11 @@ mod tests {
             slice.append(batch.iter().next().unwrap()).unwrap();
         }
         let sealed = slice.seal().unwrap();
-        let group = build_group("v1/1.log".to_owned(), vec![sealed.info]);
-        storage.put("v1/1.log", sealed.stored.into()).await.unwrap();
+        let group = build_group(log_path(hour), vec![sealed.info]);
+        storage
+            .put(&log_path(hour), sealed.stored.into())
+            .await
+            .unwrap();
         let metadata = build_metadata(STORE, flushed, vec![group]);
         let name = MetaName::of_flush(flushed, &metadata).write();
         let metadata = encode_metadata(&metadata);
@@ -436,7 +444,7 @@ mod tests {
     #[tokio::test]
     async fn a_lost_log_file_fails_the_job_only_if_it_cannot_be_recorded() {
         let storage = log(9).await;
-        storage.delete("v1/1.log").await.unwrap();
+        storage.delete(&log_path(9)).await.unwrap();
         let sort = async |storage: SharedStorage| {
             let workspace = Workspace {
                 env: pitr_archive::Env::default(),
@@ -451,11 +459,11 @@ mod tests {
         let faults = FaultPlan::failing_writes(When::Before, |name| name.contains("catalog"));
         let unwritable: SharedStorage = FaultyStorage::new(storage.clone(), faults);
         let reason = sort(unwritable).await.unwrap_err().one_line();
-        assert!(reason.contains("v1/1.log"), "{reason}");
+        assert!(reason.contains(&log_path(9)), "{reason}");
         assert!(reason.contains("could not be recorded"), "{reason}");
 
         sort(storage.clone()).await.unwrap();
         let archive = pitr_catalog::catalog::open(&storage).await.unwrap();
-        assert!(archive.catalog().is_damaged("v1/1.log"));
+        assert!(archive.catalog().is_damaged(&log_path(9)));
     }
 }
