@@ -14,9 +14,13 @@ from harness.txn_client import TxnClient
 from harness.workplace import START_SECONDS, TARGET, Workplace, end, wait_until
 
 DEFAULT_FLUSH_SECONDS = 180
+# It only ends a test that hangs.
+IDLE_SECONDS = 900
 
 
 class RecoveryPoint(unittest.TestCase):
+    limit_seconds = 1200
+
     def setUp(self) -> None:
         folder = tempfile.TemporaryDirectory(prefix="tikv-pitr-recovery-point-")
         self.addCleanup(folder.cleanup)
@@ -52,6 +56,18 @@ class RecoveryPoint(unittest.TestCase):
             self.place.tikv_pitr("log", "flush", "-u", self.cluster.pd, "--task-name", "pitr" if archive == self.archive else "other")
             self.assertEqual(len(self.place.tikv_pitr("scan", "-s", archive, "--json").splitlines()), 1)
         self.assertIn("the stores are asked to flush every 5s", self.place.tikv_pitr("status", "-u", self.cluster.pd, ends=(0, 21)))
+
+    def test_an_idle_cluster_is_flushed_less_often_until_its_first_write(self) -> None:
+        commit(self.client, {b"r1": b"first"})
+        self.serve("--retention", "7d")
+        log = self.place.path("serve.log")
+        wait_until("the cluster is idle", IDLE_SECONDS, lambda: "the cluster is idle" in log.read_text())
+
+        # A polled key is the hardest to notice.
+        at = commit(self.client, {b"r1": b"second"})
+        wait_until("the write is noticed", START_SECONDS, lambda: "no longer idle" in log.read_text())
+        wait_until("the flush", START_SECONDS, lambda: archived_checkpoint(self.archive) >= at)
+        self.assertIn("second", self.place.tikv_pitr("scan", "-s", self.archive))
 
     def test_a_new_log_is_protected_before_its_first_regular_flush(self) -> None:
         commit(self.client, {b"key": b"value"})

@@ -14,6 +14,8 @@ pub const FLUSHED_TASK: &str = "pitr-task-bin";
 pub const CLAIM: &str = "pitr-claim";
 /// Metadata of the answer: a moment of the sidecar's clock.
 pub const MOMENT: &str = "pitr-claim-moment";
+/// In a request, it asks how many changes the sidecar has captured. The answer has their number.
+pub const CHANGES: &str = "pitr-changes";
 
 /// Returns the value of [`CLAIM`] for a grant.
 pub fn encode_grant(grant: &Grant) -> String {
@@ -42,6 +44,11 @@ pub fn write_moment(metadata: &mut MetadataMap, moment: &str) {
     if let Ok(moment) = moment.parse() {
         metadata.insert(MOMENT, moment);
     }
+}
+
+/// Returns the value of [`CHANGES`] in an answer.
+pub fn read_changes(metadata: &MetadataMap) -> Option<u64> {
+    metadata.get(CHANGES)?.to_str().ok()?.parse().ok()
 }
 
 #[cfg(test)]

@@ -23,6 +23,7 @@ pub mod directory;
 mod fixed_recovery;
 pub mod flush_guard;
 pub mod gc_driver;
+mod idleness;
 pub mod leadership;
 pub mod load_repair;
 pub mod own_log;

@@ -24,6 +24,7 @@ use tonic::transport::Channel;
 
 use crate::directory::Endpoint;
 use crate::flush_guard::Reading;
+use crate::idleness::{Idleness, MAX_IDLE_LAG, Survey};
 use crate::leadership::Leadership;
 use crate::own_log::read_counters;
 use crate::streams::client;
@@ -54,6 +55,8 @@ pub struct Pace {
     pub interval: Duration,
     /// Whether the wait before a search for locks follows that interval.
     pub shortens_standstill: bool,
+    /// Whether rounds may be skipped while nothing changes. An interval that the user has set is a maximum.
+    pub slows_when_idle: bool,
 }
 
 /// What the coordinator needs from a process that knows the archives.
@@ -161,6 +164,11 @@ pub(crate) struct Pacer {
     requests: JoinSet<PacedStore>,
     /// The stores that have not replied in this round.
     awaited: BTreeSet<u64>,
+    idleness: Idleness,
+    /// At most one survey. The rounds of an idle cluster wait for it.
+    surveying: JoinSet<Option<Survey>>,
+    /// The time of the first of the rounds that were skipped since the last one.
+    skipping_since: Option<Instant>,
 }
 
 impl Pacer {
@@ -181,14 +189,17 @@ impl Pacer {
             stores: BTreeMap::new(),
             requests: JoinSet::new(),
             awaited: BTreeSet::new(),
+            idleness: Idleness::default(),
+            surveying: JoinSet::new(),
+            skipping_since: None,
         }
     }
 
     /// Waits for the next event. Cancel-safe.
-    pub async fn next(&mut self) -> Event {
+    pub async fn next(&mut self, checkpoint: Ts) -> Event {
         loop {
             let pace = *self.pace.borrow_and_update();
-            let next_round = pace.map(|pace| {
+            let next_round = pace.filter(|_| self.surveying.is_empty()).map(|pace| {
                 self.last_round
                     .map_or_else(Instant::now, |at| at + pace.interval)
             });
@@ -196,21 +207,61 @@ impl Pacer {
             tokio::select! {
                 biased;
                 Some(Ok(store)) = self.requests.join_next() => self.add_reply(store),
+                Some(survey) = self.surveying.join_next() => {
+                    if self.add_survey(survey.ok().flatten(), checkpoint) {
+                        return Event::RoundDue;
+                    }
+                }
                 Ok(()) = self.pace.changed() => {}
-                () = sleep_until(due.unwrap_or_else(Instant::now)), if due.is_some() => break,
+                () = sleep_until(due.unwrap_or_else(Instant::now)), if due.is_some() => {
+                    if self.collects_until.take().is_some() {
+                        break;
+                    }
+                    self.last_round = Some(Instant::now());
+                    self.start_survey(pace);
+                    if !self.idleness.is_idle() {
+                        self.skipping_since = None;
+                        return Event::RoundDue;
+                    }
+                }
                 else => std::future::pending().await,
             }
         }
 
-        if self.collects_until.take().is_none() {
-            self.last_round = Some(Instant::now());
-            return Event::RoundDue;
-        }
         self.awaited.clear();
         self.collection_deadline = None;
         Event::ReportsCollected {
             was_requested: std::mem::take(&mut self.is_in_round),
         }
+    }
+
+    fn start_survey(&mut self, pace: Option<Pace>) {
+        if !pace.is_some_and(|it| it.slows_when_idle && it.interval < MAX_IDLE_LAG) {
+            self.idleness = Idleness::default();
+        } else if self.idleness.is_survey_due(Instant::now()) {
+            self.surveying.spawn(Survey::read(self.shared.clone()));
+        }
+    }
+
+    /// Returns whether a round has waited for this survey, and is needed.
+    fn add_survey(&mut self, survey: Option<Survey>, checkpoint: Ts) -> bool {
+        let now = Instant::now();
+        let task = &self.task;
+        let was_idle = self.idleness.is_idle();
+        let is_needless = self.idleness.add(survey, checkpoint, now);
+        match (was_idle, self.idleness.is_idle()) {
+            (false, true) => {
+                tracing::info!(task, "the cluster is idle, so it is flushed less often")
+            }
+            (true, false) => tracing::info!(task, "the cluster is no longer idle"),
+            _ => {}
+        }
+
+        // PD's time stands still for a while after its machine's clock was set back.
+        let since = self.skipping_since.unwrap_or(now);
+        let skips = was_idle && is_needless && now < since + MAX_IDLE_LAG;
+        self.skipping_since = skips.then_some(since);
+        was_idle && !skips
     }
 
     fn add_reply(&mut self, store: PacedStore) {
@@ -296,6 +347,11 @@ impl Pacer {
             .get_or_insert_with(|| Instant::now() + REPORT_DELAY);
     }
 
+    /// See [`Idleness::is_idle`].
+    pub fn is_idle(&self) -> bool {
+        self.idleness.is_idle()
+    }
+
     /// Whether a rise should wait for more reports.
     pub fn is_collecting(&self) -> bool {
         self.collects_until.is_some()
@@ -305,9 +361,13 @@ impl Pacer {
     pub fn achieved(&self) -> Option<Pace> {
         let follows =
             |store: &Option<PacedStore>| store.as_ref().is_some_and(|store| store.has_flushed);
-        self.pace
-            .borrow()
-            .filter(|_| !self.stores.is_empty() && self.stores.values().all(follows))
+        let pace = *self.pace.borrow();
+        let mut pace =
+            pace.filter(|_| !self.stores.is_empty() && self.stores.values().all(follows))?;
+        if self.skipping_since.is_some() {
+            pace.interval = MAX_IDLE_LAG;
+        }
+        Some(pace)
     }
 
     /// The stores have loaded the task again, which resets their counts of failures.

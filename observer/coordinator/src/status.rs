@@ -60,6 +60,9 @@ pub struct TaskProgress {
     pub stores: BTreeMap<u64, StoreProgress>,
     /// Why the checkpoint could not be written, if it could not.
     pub trouble: String,
+    /// Whether nothing was written for minutes, so that the stores flush less often.
+    #[serde(default)]
+    pub is_idle: bool,
 }
 
 /// A store as the leader sees it.

@@ -282,7 +282,7 @@ impl TaskCoordinator {
                     }
                     self.take_queued(heard).await;
                 }
-                event = self.pacer.next() => self.pace(event).await,
+                event = self.pacer.next(self.checkpoint.current()) => self.pace(event).await,
                 changed = endpoints.changed() => match changed {
                     Ok(()) => {
                         self.follow_stores();
@@ -1093,6 +1093,7 @@ impl TaskCoordinator {
     fn show(&mut self) {
         self.page.global = self.checkpoint.stored().map_or(0, Ts::get);
         self.page.lowest = self.checkpoint.reported().get();
+        self.page.is_idle = self.pacer.is_idle();
         self.page.trouble = self
             .retry
             .as_ref()
@@ -1135,7 +1136,8 @@ pub async fn flush_task(security: &Security, endpoint: &Endpoint, task: Option<&
             for result in answer.into_inner().results {
                 let (task, why) = (result.task_name, result.error_message);
                 if !result.success {
-                    tracing::error!(store, task, why, "a requested flush failed");
+                    // A TiKV also gives this answer when another request has replaced this one.
+                    tracing::warn!(store, task, why, "a requested flush failed");
                 }
             }
         }

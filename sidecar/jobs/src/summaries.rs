@@ -46,6 +46,8 @@ impl Default for Summaries {
 impl<H: Host> Job<H> for Summaries {
     const FAILURE: &'static str =
         "a snapshot was not summarized, so a restore from it takes longer";
+    /// Most runs have nothing to write.
+    const CHECKS_OWNER: bool = true;
 
     fn pause(&self) -> Duration {
         if self.is_busy {
@@ -62,6 +64,7 @@ impl<H: Host> Job<H> for Summaries {
         let Some(pending) = self.summarizer.next(&storage, &catalog).await? else {
             return Ok(());
         };
+        host.require_owner().await?;
         let _turn = host.summary_turn().await;
         if !self.summarizer.has_begun(&pending) {
             summarize_in_parts(host, &pending.folder).await?;

@@ -5,6 +5,7 @@ The figures are averages over the days after the first retention period. Several
 import argparse
 import collections
 import contextlib
+import os
 import pathlib
 import re
 import shutil
@@ -17,8 +18,10 @@ from harness.protected_cluster import CONFIRMED, RETENTION_DAYS, SMALL_STEP, TAB
 from harness.tidb_imitation import Tidb, index_key
 from harness.workplace import TARGET, say
 from interop.benchmarks import daily_idle, daily_processes
+from interop.launchers.programs import program
 from interop.launchers.tikv_stores import processor_seconds
 
+IDLE_CASES = {"idle": daily_idle.InRealTime, "idle-builtin": daily_idle.WithOwnLog}
 CASES = "appended", "scattered", "idle", "tidb", "copy", "processes"
 ROW_BYTES = 1000
 DAILY_SHARE = 0.01
@@ -183,11 +186,11 @@ def main(argv: list[str] | None = None) -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.ArgumentDefaultsHelpFormatter)
     parser.add_argument("--program", type=pathlib.Path, default=TARGET / "tikv-pitr", help="the program to measure")
     parser.add_argument("--playground", type=pathlib.Path, default=TARGET / "tikv-pitr-playground", help="the program of the clusters")
-    parser.add_argument("--only", nargs="+", choices=CASES, default=CASES, help="the cases to run")
+    parser.add_argument("--only", nargs="+", choices=[*CASES, "idle-builtin"], default=CASES, help="the cases to run; the last one needs TIKV_SERVER")
     parser.add_argument("--mb", type=float, default=50, help="size of the data")
     parser.add_argument("--regions", type=int, default=25, help="number of its regions")
     parser.add_argument("--days", type=int, default=3 * RETENTION_DAYS, help="simulated days")
-    parser.add_argument("--idle-seconds", type=int, default=1800, help="real time for which the case `idle` is measured")
+    parser.add_argument("--idle-seconds", type=int, default=360, help="real time for which the requests of an idle store are counted")
     parser.add_argument("--set", action="append", default=[], metavar="KEY=VALUE", help="another setting of serve")
     parser.add_argument("--keep", action="store_true", help="keep the logs after a success too")
     shared = parser.add_argument_group("the case `processes`")
@@ -196,15 +199,18 @@ def main(argv: list[str] | None = None) -> None:
     shared.add_argument("--read-seconds", type=float, default=240, help="time in which the connection of one process transfers a snapshot")
     args = parser.parse_args(argv)
 
+    if os.environ.get("TIKV_SERVER"):
+        # Each case has its own cache directory, which lacks the peers.
+        program("pd")
     for case in args.only:
         folder = pathlib.Path(tempfile.mkdtemp(prefix=f"tikv-pitr-day-{case}-"))
         say(f"the logs are in {folder}, which remains after a failure")
         with contextlib.ExitStack() as stack:
-            kind = daily_idle.InRealTime if case == "idle" else ProtectedCluster
+            kind = IDLE_CASES.get(case, ProtectedCluster)
             it = kind(stack, folder, Programs(args.program, args.playground, args.set))
             if case == "processes":
                 daily_processes.measure(it, args)
-            elif case == "idle":
+            elif case in IDLE_CASES:
                 daily_idle.measure(it, args)
             else:
                 Days(it, case, args).measure()

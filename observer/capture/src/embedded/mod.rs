@@ -64,6 +64,7 @@ where
         LogBackupService {
             store_id,
             state: service.clone(),
+            metrics: env.metrics.clone(),
         },
     ));
     let reporter = Arc::new(Status {

@@ -1,11 +1,15 @@
 //! The gRPC side of log backup.
 
 use std::pin::Pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::Stream;
-use pitr_authority::request_metadata::{FLUSHED_TASK, REGISTRATION, read_claim, write_moment};
+use pitr_authority::request_metadata::{
+    CHANGES, FLUSHED_TASK, REGISTRATION, read_claim, write_moment,
+};
 use pitr_cluster::regions::Hint;
+use pitr_observer::Metrics;
 use pitr_proto::logbackup::log_backup_server::{LogBackup, LogBackupServer};
 use pitr_proto::logbackup::{
     FlushNowRequest, FlushNowResponse, FlushResult, GetLastFlushTsOfRegionRequest,
@@ -26,12 +30,21 @@ pub struct LogBackupService {
     pub store_id: u64,
     /// What it answers with, and where it passes things on.
     pub state: ServiceState,
+    /// Counts the captured changes.
+    pub metrics: Arc<Metrics>,
 }
 
 impl LogBackupService {
     /// The service for a server.
     pub fn into_server(self) -> LogBackupServer<Self> {
         LogBackupServer::new(self)
+    }
+
+    /// Gives the source time to deliver the changes up to now, including those of polled keys.
+    async fn catch_up(&self) {
+        if self.state.hints.announce_flush() {
+            sleep(RESOLVE_DELAY).await;
+        }
     }
 
     /// Whoever asks for a region that is not known here believes that the store leads it.
@@ -64,6 +77,7 @@ impl LogBackup for LogBackupService {
     ) -> Result<Response<GetLastFlushTsOfRegionResponse>, Status> {
         let registered = registration(&request)?;
         let claim = read_claim(request.metadata());
+        let needs_changes = request.metadata().contains_key(CHANGES);
         if let (Some(registered), Some(Some(grant))) = (registered, &claim) {
             self.state.grants.take(registered, grant, Instant::now());
         }
@@ -78,6 +92,11 @@ impl LogBackup for LogBackupService {
                 response.metadata_mut(),
                 &self.state.grants.moment(Instant::now()),
             );
+        }
+        if needs_changes {
+            self.catch_up().await;
+            let changes = self.metrics.handle_kv_batch.get_sample_sum() as u64;
+            response.metadata_mut().insert(CHANGES, changes.into());
         }
         Ok(response)
     }
@@ -107,9 +126,7 @@ impl LogBackup for LogBackupService {
             .metadata()
             .get_bin(FLUSHED_TASK)
             .and_then(|name| name.to_bytes().ok());
-        if self.state.hints.announce_flush() {
-            sleep(RESOLVE_DELAY).await;
-        }
+        self.catch_up().await;
         let flushed = self.state.orders.flush(task.as_deref()).await.into_iter();
         let results = flushed.map(|(task_name, result)| FlushResult {
             task_name,

@@ -11,6 +11,7 @@ use pitr_failure::Failure;
 use pitr_format::object_name::{CHECKPOINT_DIR, checkpoint_path};
 use pitr_format::{Ts, checkpoint_ts};
 use pitr_storage::SharedStorage;
+use pitr_tasks::log::flush_pace::FlushLimit;
 use pitr_tasks::log::job_reports::JobRecord;
 use pitr_tikv::cluster::Cluster;
 use tokio::time::timeout;
@@ -34,6 +35,7 @@ impl PacedArchives for Archives {
             Ok(chosen.filter(|pace| pace.requested).map(|pace| Pace {
                 interval: Duration::from_secs(pace.interval_seconds.clamp(1, u32::MAX.into())),
                 shortens_standstill: self.shortens_standstill,
+                slows_when_idle: pace.limited_by != FlushLimit::Setting,
             }))
         })
     }

@@ -16,6 +16,9 @@ const CLOCK_INTERVAL: Duration = Duration::from_secs(60);
 /// Doubled for each failure, this limits the pause before a retry. A job that runs rarely then recovers soon after a short outage, and
 /// is reported soon if the fault stays.
 const RETRY_BASE: Duration = Duration::from_secs(90);
+/// How much longer the jobs that only follow the log wait while the cluster is idle, and how often they look whether it still is.
+const IDLE_DELAY: Duration = Duration::from_secs(300);
+const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 impl TaskHost {
     /// Repeats a job until the future is dropped. `None` is a job that is not configured.
@@ -29,6 +32,9 @@ impl TaskHost {
         let (mut pause, mut failures) = (job.pause(), 0_u32);
         loop {
             self.wait(pause).await;
+            if failures == 0 && matches!(work, Upkeep::Index | Upkeep::Sorting) {
+                let _ = timeout(IDLE_DELAY, self.wait_while_idle()).await;
+            }
             self.results.start(work, time::local_now());
             let result = Box::pin(self.run_once(&mut job)).await;
             if result.is_err() || !self.waits_for_retry(work) {
@@ -53,6 +59,16 @@ impl TaskHost {
                 "{}",
                 J::FAILURE
             );
+        }
+    }
+
+    async fn wait_while_idle(&self) {
+        let is_idle = || {
+            let coordinator = self.runner.reports.board.snapshot().coordinator?;
+            Some(coordinator.tasks.get(&self.task.name)?.is_idle)
+        };
+        while is_idle() == Some(true) {
+            sleep(IDLE_POLL_INTERVAL).await;
         }
     }
 

@@ -92,6 +92,7 @@ pub(super) async fn connect(
         LogBackupService {
             store_id: store.id,
             state: service.clone(),
+            metrics: env.metrics.clone(),
         }
         .into_server(),
     );
