@@ -118,7 +118,7 @@ bench-build: setup
 # The release build on the tikv-server in TIKV_SERVER, against a baseline. GB is the size of the data, REGIONS the number of its regions;
 # FLAGS=--help lists the other options.
 bench-cluster: bench-build
-	scripts/interop build pd client-go $(if $(BR),pdfront)
+	scripts/interop build pd minio client-go $(if $(BR),pdfront)
 	$(BENCHMARK).cluster $(if $(GB),--gb $(GB)) $(if $(REGIONS),--regions $(REGIONS)) $(FLAGS)
 
 # Requests, bytes and connections at a real PD with 100 simulated stores and a million regions; FLAGS=--help lists the options.

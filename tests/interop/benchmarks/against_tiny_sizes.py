@@ -33,7 +33,7 @@ class RealCluster(unittest.TestCase):
             cluster.main(["--gb", "0.005", "--regions", "20", "--row-bytes", "1000", "--runs", "1", "--program", str(TARGET / "tikv-pitr"), *SHORT_OVERHEAD])
         self.assertEqual(printed.getvalue().count("goal for the total"), 2)
         self.assertEqual(printed.getvalue().count("times as long as the first start"), 2)
-        self.assertEqual(printed.getvalue().count("times the baseline"), 7 * printed.getvalue().count("SHA instructions"))
+        self.assertEqual(printed.getvalue().count("times the baseline"), 8 * printed.getvalue().count("SHA instructions"))
 
 
 class TableBenchmarks(unittest.TestCase):

@@ -4,15 +4,15 @@ The requests are those of `br restore txn`. No code or choice of tikv-pitr takes
 
 import functools
 import operator
-import pathlib
 import uuid
 from collections import defaultdict
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
-from harness.import_client import WIRE, encode_key, local, new, sst_meta
+from harness.import_client import WIRE, encode_key, new, sst_meta
 from harness.txn_client import CHECKSUM, LAST_KEY, TxnClient
 from harness.workplace import START_SECONDS, Failure, wait_until
+from interop.benchmarks.bucket_archive import BucketArchive
 
 # TiKV's default `import.num-threads`.
 CONCURRENCY = 8
@@ -24,11 +24,11 @@ CALL_SECONDS = 600
 class BareRestore:
     """Restores into a cluster with one store."""
 
-    def __init__(self, pd: str, snapshot: pathlib.Path) -> None:
+    def __init__(self, pd: str, archive: BucketArchive, snapshot: str) -> None:
         self.client: Any = TxnClient(pd)  # type: ignore[no-untyped-call,unused-ignore]
-        self.snapshot = snapshot
+        self.backend = archive.backend_of(snapshot)
         self.files: dict[tuple[bytes, bytes], list[Any]] = defaultdict(list)
-        for file in WIRE.type("backup.BackupMeta").FromString((snapshot / "backupmeta").read_bytes()).files:
+        for file in WIRE.type("backup.BackupMeta").FromString(archive.read(f"{snapshot}/backupmeta")).files:
             self.files[file.start_key, file.end_key].append(file)
 
     def region_of(self, key: bytes) -> Any:
@@ -66,7 +66,7 @@ class BareRestore:
         ssts = []
         for file in self.files[keys]:
             sst = sst_meta(found.region, file.cf, uuid.uuid4().bytes, found.region.start_key, found.region.end_key, length=file.size, end_key_exclusive=True)
-            answer = self.call(found, "/import_sstpb.ImportSST/Download", sst=sst, name=file.name, storage_backend=local(self.snapshot), rewrite_rule={})
+            answer = self.call(found, "/import_sstpb.ImportSST/Download", sst=sst, name=file.name, storage_backend=self.backend, rewrite_rule={})
             sst.range.CopyFrom(answer.range)
             sst.end_key_exclusive = False
             ssts.append(sst)

@@ -1,9 +1,11 @@
 """Measures snapshots, capture, verifications and restores on a real tikv-server, and compares the restores with the least that any tool must do.
 
-Four fifths of the rows are loaded before the first snapshot, and one fifth is appended. After a second snapshot, every hundredth row is
-overwritten, and then every fifth. This runs once with TiKV's own log, and once with a sidecar.
+Four fifths of the rows are loaded before the first snapshot, and one fifth is appended. After a second snapshot, a thousand rows are
+overwritten, then every hundredth row, and then every fifth. This runs once with TiKV's own log, and once with a sidecar. The archive is in MinIO.
+The traffic of a restore, less that of the baseline, is what passes through the restoring process, if the machine is otherwise idle.
 PITR_RELEASED names an earlier tikv-pitr to compare with, and BR a `br` for a second baseline.
 
+The case `rewind` undoes scattered writes in the source. The case `transaction` restores all rows from one transaction with little memory.
 The case `overhead` measures what a log costs a store under a steady load; see overhead.py. For `doubt`, see doubt.py."""
 
 import argparse
@@ -23,6 +25,7 @@ from harness.txn_client import TxnClient
 from harness.workplace import START_SECONDS, Failure, Workplace, wait_until
 from interop.benchmarks import overhead
 from interop.benchmarks.bare_restore import BareRestore
+from interop.benchmarks.bucket_archive import BucketArchive
 from interop.benchmarks.cost import HEADER, Cost, measured, median, run
 from interop.benchmarks.doubt import Doubt
 from interop.launchers.programs import program
@@ -33,9 +36,10 @@ from interop.tikv.against_audit import advance_clock
 SUMMARY = "tikv-pitr/restored-files"
 STEP_SECONDS = 4 * 3600
 CASES = [
-    "verify-live", "verify-data", "verify-restore", "appended", "scattered", "sparse", "snapshot", "checksum", "appended-checksum", "unsummarized",
-    "derived", "audit", "doubt", "overhead",
+    "verify-live", "verify-data", "verify-restore", "appended", "scattered", "sparse", "few", "snapshot", "checksum", "appended-checksum",
+    "unsummarized", "derived", "rewind", "transaction", "audit", "doubt", "overhead",
 ]
+FEW_ROWS, MANY_ROWS = 1000, 1_000_000
 MODES = {"builtin": "TiKV's own log", "sidecar": "a sidecar's log"}
 # What `serve` logs at the end of an audit.
 AUDIT_RESULTS = b"a snapshot confirms the log", b"was not compared with", b"the log lacks changes"
@@ -47,8 +51,8 @@ class Bench:
     def __init__(self, place: Workplace, args: argparse.Namespace, mode: str, row_bytes: int, released: str | None) -> None:
         self.place, self.program, self.released, self.row_bytes = place, args.program, released, row_bytes
         self.fifth = max(int(args.gb * 1e9 / row_bytes / 5), 2)
-        self.archive: pathlib.Path = place.path("archive")
-        self.url = f"local://{self.archive}"
+        self.archive = BucketArchive(place)
+        self.url = self.archive.url
         self.targets, self.cases, self.runs = 0, args.only, range(args.runs)
         self.is_builtin = mode == "builtin"
         self.source = self.start(TikvCluster(place, "source", own_log_backup=self.is_builtin))
@@ -71,13 +75,12 @@ class Bench:
     def client_go(self, command: str, cluster: Any, *args: object) -> Cost:
         return run(program("client-go"), command, cluster.pd, *args, store=cluster.tikv.process)
 
-    def load(self, first: int, count: int, *flags: object) -> None:
-        self.client_go("load", self.source, "-first", first, "-count", count, "-row-bytes", self.row_bytes, *flags)
+    def load(self, first: int, count: int, *flags: object) -> Cost:
+        return self.client_go("load", self.source, "-first", first, "-count", count, "-row-bytes", self.row_bytes, *flags)
 
     def wait_logged(self) -> int:
         now = int(self.client.now())
-        checkpoints = self.archive / "v1" / "global_checkpoint"
-        wait_until("the checkpoint", STEP_SECONDS, lambda: any(int.from_bytes(file.read_bytes(), "little") >= now for file in checkpoints.glob("*.ts")))
+        wait_until("the checkpoint", STEP_SECONDS, lambda: self.archive.checkpoint() >= now)
         return now
 
     def serve(self, sidecar_program: object) -> None:
@@ -85,15 +88,15 @@ class Bench:
         self.sidecar.start()
         self.wait_logged()
 
-    def snapshot(self, name: str) -> pathlib.Path:
-        before = set(self.archive.glob("bases/*"))
+    def snapshot(self, name: str) -> str:
+        before = self.archive.snapshots()
         cost = run(self.program, "snapshot", "create", "-u", self.source.pd, store=self.source.process)
-        (folder,) = set(self.archive.glob("bases/*")) - before
-        cost.show(name, f"{size_of(folder) / 1e6:.0f} MB stored")
+        (folder,) = self.archive.snapshots() - before
+        cost.show(name, f"{self.archive.size_of(folder) / 1e6:.0f} MB stored")
         self.last_snapshot = cost
         with measured(own=self.sidecar.process) as cost:
             log = self.place.path("sidecar.log")
-            wait_until("the summary", STEP_SECONDS, lambda: any("summarized" in line and folder.name in line for line in log.read_text().splitlines()))
+            wait_until("the summary", STEP_SECONDS, lambda: any("summarized" in line and str(time_of(folder)) in line for line in log.read_text().splitlines()))
         cost.show("  its summary, by `serve`", "with the wait for the job")
         return folder
 
@@ -142,13 +145,13 @@ class Bench:
     @contextlib.contextmanager
     def summaries(self, are_present: bool) -> Iterator[None]:
         """Undoes what a restore leaves for the next one, as if the archive were read-only."""
-        saved = {path: path.read_bytes() for path in self.archive.glob(f"bases/*/{SUMMARY}")}
+        saved = {path: self.archive.read(path) for path in self.archive.sizes("bases/") if path.endswith(SUMMARY)}
         if not are_present:
             for path in saved:
-                path.unlink()
+                self.archive.delete(path)
         yield
         for path, content in saved.items():
-            path.write_bytes(content)
+            self.archive.write(path, content)
 
     def restore(self, by: object, target: Any, at: int, *flags: object, has_summaries: bool) -> Cost:
         with self.summaries(has_summaries):
@@ -168,22 +171,22 @@ class Bench:
             raise Failure(f"the restored data has the digest {self.last_scan.output.strip()}, and the source {expected.strip()}")
         return cost
 
-    def bare_restore(self, snapshot: pathlib.Path) -> Cost:
+    def bare_restore(self, snapshot: str) -> Cost:
         with self.target() as target:
-            driver = BareRestore(target.pd, snapshot)
+            driver = BareRestore(target.pd, self.archive, snapshot)
             with measured(target.process) as cost:
                 driver.restore()
                 driver.compare_checksums()
         return cost
 
-    def br_restore(self, snapshot: pathlib.Path) -> Cost:
+    def br_restore(self, snapshot: str) -> Cost:
         with self.target(TidbCluster) as target, measured(target.tikv.process) as cost:
             flags = "--check-requirements=false", "--log-file", self.place.path("br.log")
-            cost.own_cpu = run(program("br"), "restore", "txn", "-u", target.pd, "-s", f"local://{snapshot}", *flags).own_cpu
-            BareRestore(target.pd, snapshot).compare_checksums()
+            cost.own_cpu = run(program("br"), "restore", "txn", "-u", target.pd, "-s", self.archive.url_of(snapshot), *flags).own_cpu
+            BareRestore(target.pd, self.archive, snapshot).compare_checksums()
         return cost
 
-    def baseline(self, snapshot: pathlib.Path) -> Cost:
+    def baseline(self, snapshot: str) -> Cost:
         cost = median(self.bare_restore(snapshot) for _ in self.runs)
         cost.show("baseline: Download, ingest and checksum")
         if not os.environ.get("BR"):
@@ -196,12 +199,15 @@ class Bench:
         status = self.place.run(self.program, "log", "status", "-u", self.source.pd, "--json", ends=(0, 21))
         return int(json.loads(status)["tasks"][0].get("confirmed_at", {}).get("tso", 0))
 
-    def fill(self) -> tuple[int, pathlib.Path]:
+    def start_log(self) -> None:
+        flags = ["--send-credentials-to-tikv", *LOG_START_FLAGS, *(["--source", "builtin"] if self.is_builtin else [])]
+        run(self.program, "log", "start", "-u", self.source.pd, "--task-name", "bench", "-s", self.url, *flags)
+        self.serve(self.program)
+
+    def fill(self) -> tuple[int, str]:
         """Logs the last fifth between two snapshots. Returns a time after it, and the second snapshot."""
         self.load(0, 4 * self.fifth, "-one-phase")
-        source = ["--source", "builtin"] if self.is_builtin else []
-        run(self.program, "log", "start", "-u", self.source.pd, "--task-name", "bench", "-s", self.url, *source, *LOG_START_FLAGS)
-        self.serve(self.program)
+        self.start_log()
         self.snapshot("snapshot of four fifths")
         self.append()
         appended = self.wait_logged()
@@ -221,7 +227,7 @@ class Bench:
         with measured(self.source.process, self.sidecar.process) as cost:
             advance_clock(self.source.pd, self.client.now())
             wait_until("the audit", STEP_SECONDS, lambda: any(result in log.read_bytes()[offset:] for result in AUDIT_RESULTS))
-        if self.confirmed_at() != int(whole.name):
+        if self.confirmed_at() != time_of(whole):
             raise Failure(f"the snapshot has not confirmed the log:\n{log.read_bytes()[offset:][-2000:].decode(errors='replace')}")
 
         gigabytes = 5 * self.fifth * self.row_bytes / 1e9
@@ -232,18 +238,43 @@ class Bench:
     def doubt(self) -> None:
         Doubt(self.place, self.program, self.source, is_builtin=self.is_builtin).run(5 * self.fifth, self.row_bytes)
 
+    def transaction(self) -> None:
+        self.start_log()
+        self.load(0, 5 * self.fifth, "-transaction-bytes", 5 * self.fifth * self.row_bytes)
+        at = self.wait_logged()
+        self.sidecar.stop()
+        expected = self.client_go("digest", self.source, at).output
+        self.source.destroy()
+        self.compared_restore(at, expected, "--memory", "128MiB").show("restore point, one transaction, --memory 128MiB")
+
+    def rewind(self, count: int) -> None:
+        good = self.client.now()
+        writing = self.load(0, count, "-step", 5 * self.fifth // count, "-seed", 4)
+        flags = "--prefix", "data/", "--at", good, "--yes", "--json"
+        cost = run(self.program, "restore", "point", "-u", self.source.pd, "-s", self.url, *flags, store=self.source.process)
+        result = json.loads(cost.output)
+        if result["changed"]["count"] != count or result["comparison_reason"]:
+            raise Failure(f"the rewind of {count} rows was not planned from the log: {cost.output[:2000]}")
+        cost.show(f"rewind of {count} scattered rows", f"client-go wrote them in {writing.seconds:.1f} s")
+
     def run(self) -> None:
         appended, whole = self.fill()
-        sparse = scattered = appended
+        few = sparse = scattered = appended
+        if "few" in self.cases:
+            self.load(0, FEW_ROWS, "-step", max(5 * self.fifth // FEW_ROWS, 1), "-seed", 3)
+            few = self.wait_logged()
         if "sparse" in self.cases:
             self.load(1, max(self.fifth // 20, 1), "-step", 100, "-seed", 2)
             sparse = self.wait_logged()
         if {"scattered", "derived"} & set(self.cases):
             self.capture("capture, scattered", 0, self.fifth, "-seed", 1, step=5)
             scattered = self.wait_logged()
+        if "rewind" in self.cases:
+            for count in FEW_ROWS, MANY_ROWS:
+                self.rewind(min(count, 5 * self.fifth))
         self.sidecar.stop()
         with ThreadPoolExecutor() as pool:
-            times = {appended, sparse, scattered}
+            times = {appended, few, sparse, scattered}
             digests = dict(zip(times, pool.map(lambda at: self.client_go("digest", self.source, at).output, times), strict=True))
         before = digests[appended]
         if "verify-live" in self.cases:
@@ -254,20 +285,21 @@ class Bench:
         if "verify-restore" in self.cases:
             self.verify("verify restore", "verify", "restore", "--at", appended)
 
-        baseline = self.baseline(whole)
         checksum = "--verify", "checksum"
         restores = {
             "appended": ("a fifth appended", appended, before, ()),
             "scattered": ("a fifth scattered", scattered, digests[scattered], ()),
             "sparse": ("a hundredth scattered", sparse, digests[sparse], ()),
-            "snapshot": ("all in the snapshot", int(whole.name), before, ()),
+            "few": (f"{FEW_ROWS} rows scattered", few, digests[few], ()),
+            "snapshot": ("all in the snapshot", time_of(whole), before, ()),
             "appended-checksum": ("a fifth appended, --verify checksum", appended, before, checksum),
-            "checksum": ("all in the snapshot, --verify checksum", int(whole.name), before, checksum),
+            "checksum": ("all in the snapshot, --verify checksum", time_of(whole), before, checksum),
         }
+        baseline = self.baseline(whole) if {*restores, "unsummarized"} & set(self.cases) else Cost()
         for case, (title, at, expected, flags) in restores.items():
             if case in self.cases:
                 cost = median(self.compared_restore(at, expected, *flags) for _ in self.runs)
-                show_restore(f"restore point, {title}", cost, baseline, f"; read {cost.bytes_read / size_of(whole):.2%}" if flags else "")
+                show_restore(f"restore point, {title}", cost, baseline)
                 if case == "appended":
                     self.last_scan.show("  for comparison, one scan of the result by client-go")
         if "unsummarized" in self.cases:
@@ -280,16 +312,16 @@ class Bench:
             run(self.program, "snapshot", "create", "--from-archive", "-s", self.url, "--at", scattered).show("snapshot from the archive")
 
 
-def size_of(snapshot: pathlib.Path) -> int:
-    return sum(file.stat().st_size for file in snapshot.rglob("*.sst"))
+def time_of(snapshot: str) -> int:
+    return int(snapshot.removeprefix("bases/"))
 
 
 def per_gigabyte(cost: Cost, gigabytes: float) -> Cost:
     return Cost(cost.seconds / gigabytes, cost.own_cpu / gigabytes, cost.store_cpu / gigabytes)
 
 
-def show_restore(name: str, cost: Cost, baseline: Cost, remark: str = "") -> None:
-    cost.show(name, f"{cost.seconds / baseline.seconds:.2f} times the baseline; own CPU time {cost.own_cpu / cost.store_cpu:.2f} of the store's{remark}")
+def show_restore(name: str, cost: Cost, baseline: Cost) -> None:
+    cost.show(name, f"{cost.seconds / baseline.seconds:.2f} times the baseline; {(cost.traffic - baseline.traffic) / 1e6:+.1f} MB of traffic")
 
 
 def show_released(cost: Cost, own: Cost) -> None:
@@ -333,9 +365,11 @@ def main(argv: list[str] | None = None) -> None:
         os.environ.update(WITHOUT_SHA)
     for row_bytes, mode in itertools.product(args.row_bytes, args.mode):
         print(f"\n{args.gb} GB in rows of {row_bytes} bytes, {MODES[mode]}, {'with' if has_sha else 'without'} SHA instructions; {version()}")
-        if set(args.only) - {"audit", "doubt", "overhead"}:
+        if set(args.only) - {"transaction", "audit", "doubt", "overhead"}:
             # Released versions use the instructions whatever the mask is.
             measure(args, mode, row_bytes, None if args.without_sha else os.environ.get("PITR_RELEASED"), Bench.run)
+        if "transaction" in args.only:
+            measure(args, mode, row_bytes, None, Bench.transaction)
         if "audit" in args.only:
             measure(args, mode, row_bytes, None, Bench.audit)
         if "doubt" in args.only:

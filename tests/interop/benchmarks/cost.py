@@ -22,8 +22,10 @@ class Cost:
     own_cpu: float = 0
     store_cpu: float = 0
     peak_mib: int = 0
-    # From files and sockets.
+    # From files.
     bytes_read: int = 0
+    # Between all processes of this machine.
+    traffic: int = 0
     output: str = ""
     errors: str = ""
 
@@ -37,6 +39,10 @@ def median(runs: Iterable[Cost]) -> Cost:
     return dataclasses.replace(costs[(len(costs) - 1) // 2], peak_mib=max(cost.peak_mib for cost in costs))
 
 
+def loopback_bytes() -> int:
+    return int(pathlib.Path("/proc/net/dev").read_text().partition("lo:")[2].split()[0])
+
+
 @contextlib.contextmanager
 def measured(store: Any = None, own: Any = None) -> Iterator[Cost]:
     """Measures a block, and the CPU time of two running processes."""
@@ -46,8 +52,10 @@ def measured(store: Any = None, own: Any = None) -> Iterator[Cost]:
 
     # Otherwise a step would pay for the writes of the one before.
     os.sync()
+    traffic = loopback_bytes()
     cost, before = Cost(), clocks()
     yield cost
+    cost.traffic = loopback_bytes() - traffic
     seconds, own_cpu, cost.store_cpu = (end - start for start, end in zip(before, clocks(), strict=True))
     cost.seconds = seconds
     cost.own_cpu += own_cpu

@@ -18,9 +18,9 @@ import (
 )
 
 const (
-	transactionBytes = 256 << 10
-	bulkWriters      = 4
-	keysPerSplit     = 256
+	requestBytes = 512 << 10
+	bulkWriters  = 4
+	keysPerSplit = 256
 )
 
 func rowKey(row int) []byte { return fmt.Appendf(nil, "data/%011d", row) }
@@ -39,13 +39,14 @@ func load(client *txnkv.Client, args []string) error {
 	flags.IntVar(&job.count, "count", 0, "how many rows are written")
 	flags.IntVar(&job.step, "step", 1, "the distance between two rows; above 1, transactions are shuffled")
 	flags.IntVar(&job.rowBytes, "row-bytes", 1000, "the bytes of a key and its value")
+	transactionBytes := flags.Int("transaction-bytes", requestBytes/2, "the bytes of one transaction")
 	flags.Int64Var(&job.seed, "seed", 0, "decides the values")
 	flags.BoolVar(&job.onePhase, "one-phase", false, "commit in one phase where possible")
 	if err := flags.Parse(args); err != nil {
 		return err
 	}
-	kv.TxnCommitBatchSize.Store(2 * transactionBytes)
-	rows := transactionBytes / job.rowBytes
+	kv.TxnCommitBatchSize.Store(requestBytes)
+	rows := *transactionBytes / job.rowBytes
 	offsets := make(chan int, job.count/rows+1)
 	order := rand.New(rand.NewSource(job.seed)).Perm(cap(offsets))
 	for position, shuffled := range order {
