@@ -28,7 +28,7 @@ PROTECT = "tikv-pitr serve -u PD:2379 -s s3://BUCKET/prod --retention 7d"
 
 # The pages of a list share a cluster, so those that disturb the log come last.
 RECOVERY = [ROOT / "README.md"] + [
-    GUIDES / f"{name}.md" for name in ("read-the-past", "deleted-data", "cluster-is-gone", "other-clients", "restore-volume")
+    GUIDES / f"{name}.md" for name in ("read-the-past", "deleted-data", "rewind", "cluster-is-gone", "other-clients", "restore-volume")
 ]
 OPERATION = [GUIDES / f"{name}.md" for name in ("protect", "monitor", "juicefs", "verify", "second-copy", "snapshots", "retention", "log-tasks")]
 ENCRYPTION = GUIDES / "encryption.md"

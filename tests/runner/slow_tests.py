@@ -23,6 +23,8 @@ SLOW = (
     "test_change_proof ",
     "test_daily_checks ",
     "test_index_builds ",
+    "test_recovery_point RecoveryPoint.an_idle_cluster",
+    "test_rewind BusyRewinds.",
     "test_shared_jobs ",
     "test_snapshot_schedule ",
     # Every fault, at every step or for every command.

@@ -191,6 +191,11 @@ impl TableFile {
 
     /// The parts that may have encoded keys of a range.
     pub fn parts(&self, keys: &EncodedRange) -> Vec<Part> {
+        self.parts_with(self.blocks_with(keys))
+    }
+
+    /// The numbers of the blocks that may have encoded keys of a range.
+    pub fn blocks_with(&self, keys: &EncodedRange) -> Range<usize> {
         let blocks = &self.index.blocks;
         let data_key = |key: &[u8]| [&[DATA_PREFIX], key].concat();
         let (start, end) = (data_key(&keys.start), data_key(&keys.end));
@@ -201,7 +206,7 @@ impl TableFile {
         } else {
             blocks.partition_point(|block| block.until < end) + 1
         };
-        self.parts_with(first..last.min(blocks.len()))
+        first..last.min(blocks.len())
     }
 
     /// The parts that have these blocks, which ascend.

@@ -733,9 +733,9 @@ codes! {
     }
     UndoneInPart = 1534 => Partial {
         title: "Some changes were not undone",
-        cause: "This user may not change the files, JuiceFS could not read their contents, or their folder was not found in the mount.",
+        cause: "In a rewind, clients have written the keys since. In a volume, this user may not change the files, JuiceFS could not read their contents, or their folder was not found in the mount.",
         effect: "Nothing was deleted. The other changes were made.",
-        action: "Fix the cause and run the same command again; it continues where it stopped. For a folder that was not found, mount the whole volume, or wait for the next flush of the log."
+        action: "After a rewind, correct the listed keys with your own client. Otherwise fix the cause and run the same command again; it continues where it stopped. For a folder that was not found, mount the whole volume, or wait for the next flush of the log."
     }
     UndoRunning = 1535 => Conflict {
         title: "Another undo is running",

@@ -89,6 +89,8 @@ pub struct CheckedState {
     pub requested: RequestedTime,
     /// The one volume that is restored; everything if `None`.
     pub volume: Option<VolumeRename>,
+    /// Whether only some keys were selected. The target may then be in use.
+    pub is_part: bool,
     /// What is known of the log; `None` if a snapshot is restored alone.
     pub log: Option<LogState>,
     /// `None` for a snapshot that belongs to no log.
@@ -158,6 +160,7 @@ impl CheckedState {
             base: None,
             requested: RequestedTime::Absolute,
             volume: None,
+            is_part: false,
             log: None,
             provenance: None,
             volumes: Arc::default(),

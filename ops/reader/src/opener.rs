@@ -207,6 +207,7 @@ impl<'a> Opener<'a> {
         state.requested = RequestedTime::of(self.source.when.point.as_ref());
         state.log = log;
         state.provenance = Some(provenance);
+        state.is_part = !matches!(self.source.keys, KeySelection::Logged);
         if let KeySelection::Volume(volume) = &self.source.keys {
             state.volume = Some(volume.clone());
         }

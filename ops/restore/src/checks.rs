@@ -129,8 +129,8 @@ fn not_source(cluster: &Cluster, source_cluster: Option<u64>) -> Result<(), Fail
             "the target is the cluster that the archive was taken from",
         )
         .at(format!("cluster {own}"))
-        .action("restore into a new cluster; or restore one volume into this cluster under another name: \
-         `--volume NAME --as NEW_NAME`"));
+        .action("restore into a new cluster; rewind some keys of this one with `--prefix PREFIX --at TIME`; or restore one \
+         volume into it under another name: `--volume NAME --as NEW_NAME`"));
     }
     Ok(())
 }

@@ -18,9 +18,10 @@ pub struct Delegation {
 }
 
 impl Delegation {
-    /// Whether workers may restore `source`. They read nothing but the archive, and do not rename volumes.
+    /// Whether workers may restore `source`. They read nothing but the archive, and all of its keys.
     pub fn uses_workers(self, source: &LogSource) -> bool {
-        self.to_workers && !is_volume(source) && !matches!(source.policy.begin, Begin::Given(_))
+        let is_whole = matches!(source.keys, KeySelection::Logged);
+        self.to_workers && is_whole && !matches!(source.policy.begin, Begin::Given(_))
     }
 
     /// Sets the snapshot access and the workers of `options`. `snapshot` is one outside the archive.

@@ -47,6 +47,7 @@ pub mod store_access;
 mod store_errors;
 pub mod store_space;
 pub mod target;
+mod tiflash;
 mod transactions;
 pub mod volume_removal;
 pub mod volume_restore;
@@ -55,5 +56,6 @@ pub mod workers;
 pub mod write;
 
 pub use pipeline::{
-    Event, Job, Options, Preview, Restored, Source, StopSignal, TargetCluster, preview, run,
+    Event, Job, Options, Preview, Restored, Source, StopSignal, TargetCluster, can_ingest, preview,
+    run,
 };

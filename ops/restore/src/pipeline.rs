@@ -10,7 +10,7 @@ use pitr_cluster::tls::Security;
 use pitr_failure::restore::{self, interrupted};
 use pitr_failure::{Advice, Code, Failure};
 use pitr_format::catalog::evidence::Listing;
-use pitr_format::{EncodedRange, Ts};
+use pitr_format::{EncodedRange, RawRange, Ts};
 use pitr_notation::time;
 use pitr_reader::tidb::{may_have_schema, unreadable};
 use pitr_reader::{CheckedState, KeySelection, LogSource, LogState, Purpose, Warning};
@@ -34,7 +34,7 @@ use super::store_space::{RestoredBytes, StoreSpace};
 use super::volume_restore::{VolumeOrigin, VolumeRestore};
 use super::workers::{WorkerProgress, WorkerSource};
 use super::write::{Written, write};
-use super::{checks, juicefs_counters, ledger, transactions};
+use super::{checks, juicefs_counters, ledger, tiflash, transactions};
 
 /// How long a restore still tries, after a stop signal, to keep restored volumes from overwriting files of living ones.
 const COUNTERS_GRACE: Duration = Duration::from_secs(5);
@@ -175,6 +175,20 @@ pub struct Preview {
     pub refusal: Option<Failure>,
     /// The target, if one was given.
     pub cluster: Option<Cluster>,
+}
+
+/// Returns whether some keys of the archive of `source_cluster` can be restored into a cluster by ingesting files. Otherwise they need
+/// transactions, because its other keys may be in use.
+pub async fn can_ingest(
+    cluster: &Cluster,
+    source_cluster: Option<u64>,
+    keys: &[RawRange],
+) -> Result<bool, Failure> {
+    let ranges = EncodedRange::of_user_keys(keys);
+    let (tasks, _) = cluster.tasks.list().await?;
+    Ok(source_cluster != Some(cluster.pd.cluster_id())
+        && !tasks.iter().any(|task| task.logs_any_of(&ranges))
+        && !transactions::are_needed(cluster, Versions::Newest).await?)
 }
 
 /// Plans a restore, also one that would be refused for gaps, and checks its target as [`run`] does.
@@ -618,11 +632,12 @@ async fn examine_tidb(
     restored: &mut Restored,
     temp_dir: &Path,
 ) -> Result<(), Failure> {
-    let is_whole_log = restored.plan.log.is_some() && restored.plan.volume.is_none();
+    let is_whole_log = restored.plan.log.is_some() && !restored.plan.is_part;
     if !is_whole_log || cluster.kv().tidb_schema().await?.is_none() {
         return Ok(());
     }
     restored.warnings.push(tidb::BEFORE_START.into());
+    restored.warnings.extend(tiflash::warning(cluster).await);
     let examined = restored.plan.examine_ddl(temp_dir).await;
     examined.map_err(|failure| unreadable(&failure))
 }

@@ -74,7 +74,7 @@ pub async fn write(
 ) -> Result<Written, Failure> {
     let began = Instant::now();
     // Import mode slows down whoever uses the stores.
-    let mode = if plan.volume.is_some() {
+    let mode = if plan.is_part {
         None
     } else {
         Some(ImportMode::enter(cluster).await)

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use futures::future::join_all;
+use futures::StreamExt;
 use pitr_archive::table_file::TableFile;
 use pitr_format::{EncodedKey, EncodedRange};
 use pitr_proto::backup::File;
@@ -14,7 +14,7 @@ use crate::restore::options::RestoreOptions;
 
 /// Smaller files are read whole.
 const MIN_FILE_BYTES: u64 = 1 << 20;
-/// The indexes of more files would take longer to read than a few of the files.
+/// The indexes of more files would take longer to read than a few of the files. Each selected range adds the two that it needs anyway.
 const MAX_FILES: usize = 128;
 /// Smaller pieces would only make the plan slower.
 const PIECE_BYTES: u64 = 128 << 10;
@@ -31,7 +31,7 @@ impl SnapshotBlocks {
         };
         let mut opening = Vec::new();
         for (number, file) in (0..).zip(&base.files) {
-            if opening.len() > MAX_FILES {
+            if opening.len() > MAX_FILES + 2 * base.ranges.len() {
                 return Self::default();
             }
             if file_bytes(file) >= MIN_FILE_BYTES {
@@ -48,7 +48,9 @@ impl SnapshotBlocks {
                 });
             }
         }
-        SnapshotBlocks(join_all(opening).await.into_iter().flatten().collect())
+        let opened = futures::stream::iter(opening).buffer_unordered(MAX_FILES);
+        let tables: Vec<_> = opened.collect().await;
+        SnapshotBlocks(tables.into_iter().flatten().collect())
     }
 
     pub fn table(&self, number: u32) -> Option<&Arc<TableFile>> {

@@ -1,9 +1,11 @@
 //! Reads only those blocks of a snapshot file that a partition needs.
 
+use std::collections::BTreeSet;
 use std::error::Error;
 use std::sync::Arc;
 
 use pitr_archive::table_file::TableFile;
+use pitr_format::EncodedRange;
 use pitr_proto::backup::File;
 
 use super::base_files::cf_of;
@@ -25,9 +27,18 @@ impl Loader<'_> {
     ) -> Result<(Selection, bool), RestoreError> {
         let (env, object) = (&self.options.env, base.path_of(file));
         let (cf, filter) = (cf_of(file, &object)?, selection.filter_of(base));
+        let selected = match &filter.ranges[..] {
+            [] => &[EncodedRange::ALL],
+            ranges => ranges,
+        };
+        let blocks: BTreeSet<_> = selected
+            .iter()
+            .filter_map(|range| range.intersect(&selection.partition))
+            .flat_map(|keys| table.blocks_with(&keys))
+            .collect();
         let of_log = std::mem::replace(&mut selection.filter, filter);
         let mut is_complete = true;
-        for part in table.parts(&selection.partition) {
+        for part in table.parts_with(blocks) {
             let _memory = self.make_room(table.stored_bytes(&part)).await?;
             let bytes = table
                 .fetch(

@@ -13,6 +13,7 @@ use pitr_archive::pieces::Piece;
 use pitr_archive::plan::{Read, ReadLimits, Slice, coalesce};
 use pitr_archive::sorted::recover::{is_sorted, recover};
 use pitr_budget::Reservation;
+use pitr_format::EncodedRange;
 use pitr_proto::backup::File;
 use tokio::sync::{Semaphore, SemaphorePermit, mpsc};
 
@@ -243,13 +244,20 @@ impl<'a> Loader<'a> {
     fn select(&self, partition: usize, sorters: Sorters) -> Selection {
         let plan = self.inputs.plan;
         let watched_keys = self.known_files.and_then(KnownFiles::watched_keys);
+        let keys = self.partitions.range(partition);
+        // The filter tries every range for each record. Without any, it would select all keys.
+        let is_near = |range: &&EncodedRange| range.intersect(&keys).is_some();
+        let mut ranges: Vec<_> = plan.ranges.iter().filter(is_near).cloned().collect();
+        if ranges.is_empty() {
+            ranges.extend(plan.ranges.first().cloned());
+        }
         Selection {
-            partition: self.partitions.range(partition),
+            partition: keys,
             filter: Filter {
                 start: plan.start,
                 shift: plan.shift,
                 restored: plan.restored,
-                ranges: plan.ranges.clone(),
+                ranges,
                 rewrite: self.options.rewrite.clone(),
             },
             max_slice_bytes: self.options.max_slice_bytes,

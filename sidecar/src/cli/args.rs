@@ -139,9 +139,9 @@ pub struct StorageArgs {
 pub struct RangeArgs {
     /// Select a key range, in hex. Either bound may be empty. Can be repeated. Default: all keys.
     #[arg(long = "range", value_name = "START_HEX:END_HEX", value_parser = ranges::parse_range, hide_short_help = true)]
-    ranges: Vec<RawRange>,
-    /// Select all keys with this prefix; `vol` also matches `vol2`. Can be repeated. `scan` and `diff` also accept `\xFD` escapes, `hex:`
-    /// and `encoded:`.
+    pub ranges: Vec<RawRange>,
+    /// Select all keys with this prefix; `vol` also matches `vol2`. Can be repeated. `scan`, `diff` and `restore point` also accept `\xFD`
+    /// escapes, `hex:` and `encoded:`.
     #[arg(long = "prefix", value_name = "TEXT")]
     pub prefixes: Vec<String>,
     /// Select a JuiceFS volume, named by the path in its metadata URL. Can be repeated.

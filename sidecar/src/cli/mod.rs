@@ -61,6 +61,7 @@ mod restore_checks;
 mod restore_display;
 mod restore_point;
 mod restore_result;
+mod restore_rewind;
 mod restore_status;
 mod restore_txn;
 mod result_file;

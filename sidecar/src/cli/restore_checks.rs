@@ -69,7 +69,7 @@ pub(super) async fn finish_restore(
         pd,
         at: plan.restored,
         volumes: volumes.collect(),
-        is_whole: plan.volume.is_none() && !changes_only && restored.written.finishes,
+        is_whole: !plan.is_part && !changes_only && restored.written.finishes,
         has_history: versions == Versions::All,
         timeline: plan.log.as_ref().map(|log| log.timeline.clone()),
         temp_dir,

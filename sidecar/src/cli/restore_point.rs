@@ -1,11 +1,14 @@
-//! `restore point`: an archive into an empty cluster, up to a point in time; or one volume of it next to live data.
+//! `restore point`: an archive into an empty cluster, up to a point in time; or one volume of it next to live data; or some keys.
 
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
+use clap::ArgGroup;
 use pitr_archive::verdict::{Cause, Gap, Purpose};
 use pitr_buckets::StorageUrl;
+use pitr_buckets::storage::quoted;
 use pitr_buckets::storage_url::environment;
 use pitr_budget::MemoryBudget;
 use pitr_catalog::When;
@@ -13,7 +16,9 @@ use pitr_daemon::config::ByteSize;
 use pitr_daemon::storage;
 use pitr_failure::restore::interrupted;
 use pitr_failure::{Code, Exit, Failure};
+use pitr_notation::ranges::{self, RawRange};
 use pitr_notation::time::{self, Point};
+use pitr_queries::Access;
 use pitr_reader::tidb::DdlReport;
 use pitr_reader::{Begin, CheckedState, KeySelection, LogSource, Policy, VolumeRename};
 use pitr_restore::delegation::Delegation;
@@ -24,16 +29,18 @@ use pitr_restore::report::{PlanReport, RestoreReport};
 use pitr_restore::staging::Staging;
 use pitr_restore::volume_removal::RemovalPlan;
 use pitr_restore::{
-    Event, Job, Options, Preview, Restored, Source, StopSignal, TargetCluster, preview,
+    Event, Job, Options, Preview, Restored, Source, StopSignal, TargetCluster, can_ingest, preview,
 };
 use pitr_restore_worker::restore::Versions;
 use pitr_restore_worker::{Env, Progress};
-use pitr_tikv::cluster::now_or_local;
+use pitr_rewind::Request;
 use pitr_tikv::cluster::raw_keys::RawKeys;
+use pitr_tikv::cluster::{Cluster, now_or_local};
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::args::{OutputArgs, PdArgs, StorageArgs, point_at};
+use super::archive::key;
+use super::args::{OutputArgs, PdArgs, RangeArgs, StorageArgs, point_at};
 use super::interrupt::Interrupt;
 use super::key_args::{KeyArgs, SnapshotKeyArgs};
 use super::past_args::refuse_rounded;
@@ -41,6 +48,7 @@ use super::reading::reading_until;
 use super::restore_abort::{self, Aborted};
 use super::restore_checks::finish_restore;
 use super::restore_display::{self, Lines};
+use super::restore_rewind::{self, RewindLine};
 use super::{Outcome, output, progress, restore_result};
 
 /// The longest time between two attempts with `--wait-for-imports`.
@@ -52,13 +60,18 @@ Examples:
   tikv-pitr restore point --at 2026-11-22T09:10:28+08:00 -u PD:2379 -s s3://BUCKET/prod
   tikv-pitr restore point --at -10m --dry-run -s s3://BUCKET/prod
   tikv-pitr restore point --at -1h --volume vol --as vol-before -u PD:2379 -s s3://BUCKET/prod
+  tikv-pitr restore point --at -1h --prefix user/ -u PD:2379 -s s3://BUCKET/prod
 
-The target cluster must be empty, except with `--volume`. To resume an interrupted restore, run
-the same command again.";
+The target cluster must be empty, except with `--volume`, `--prefix` or `--range`. In the source
+cluster, the last two print the plan of a rewind. To resume an interrupted restore, run the same
+command again.";
 
 /// Arguments of `restore point`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
+#[command(group = ArgGroup::new("some_keys").args(["prefixes", "ranges"]).multiple(true).conflicts_with("volume"))]
+#[command(group = ArgGroup::new("renamed").args(["volume", "prefixes"]).multiple(true))]
+#[command(group = ArgGroup::new("planned").args(["abort", "prefixes", "ranges"]).multiple(true))]
 pub struct Args {
     #[command(flatten)]
     pd: PdArgs,
@@ -105,9 +118,19 @@ pub struct Args {
     /// log.
     #[arg(long, value_name = "NAME")]
     volume: Option<String>,
-    /// Name of the restored volume. In the source cluster, it must differ from the original name. Default: the original name.
-    #[arg(long = "as", value_name = "NAME", requires = "volume")]
+    /// Restore only the keys with this prefix; `user` also matches `user2`. Accepts `\xFD` escapes, `hex:` and `encoded:`. Can be repeated.
+    #[arg(long = "prefix", value_name = "TEXT")]
+    prefixes: Vec<String>,
+    /// Restore only this key range, in hex. Either bound may be empty. Can be repeated.
+    #[arg(long = "range", value_name = "START_HEX:END_HEX", value_parser = ranges::parse_range, hide_short_help = true)]
+    ranges: Vec<RawRange>,
+    /// Name of the restored volume, or the prefix that replaces that of `--prefix`. In the source cluster, a volume needs another name.
+    /// Default: the original one.
+    #[arg(long = "as", value_name = "NAME", requires = "renamed", conflicts_with_all = ["ranges", "to"])]
     new_name: Option<String>,
+    /// In a rewind, undo only the changes up to this point in time, and keep later ones. Default: now.
+    #[arg(long, value_name = "TIME", allow_hyphen_values = true, requires = "some_keys", conflicts_with_all = ["new_name", "to"])]
+    until: Option<String>,
     /// Wait up to this long for another import or restore to finish. One that was killed counts as running for 3 more minutes.
     #[arg(long, value_name = "DURATION", value_parser = crate::cli::args::duration, default_value = "0s", hide_short_help = true)]
     wait_for_imports: Duration,
@@ -115,8 +138,8 @@ pub struct Args {
     /// only print the plan.
     #[arg(long = "remove-volume", requires = "volume", hide_short_help = true)]
     abort: bool,
-    /// Confirm `--remove-volume` and delete the copy.
-    #[arg(short, long, requires = "abort", hide_short_help = true)]
+    /// Write a rewind, or delete the copy with `--remove-volume`.
+    #[arg(short, long, requires = "planned")]
     yes: bool,
     /// Delete the copy even if it was modified after the restore. The modifications are lost.
     #[arg(long, requires = "abort", hide_short_help = true)]
@@ -236,6 +259,9 @@ pub(super) enum Printed {
     Directory(RestoredDirectory),
     /// A restore into a cluster.
     Restored(RestoreReport),
+    /// With `--prefix` or `--range`, if the keys are written in transactions.
+    #[expect(dead_code, reason = "its lines are printed one by one")]
+    Rewind(RewindLine),
 }
 
 /// Runs the verb. A signal ends it in order at every point: the target's stores leave
@@ -252,6 +278,19 @@ async fn restore(args: Args, stop: StopSignal) -> Outcome {
             done = abort(&args) => done,
             () = stop => Err(abort_interrupted(&args)),
         };
+    }
+    let rewind = tokio::select! {
+        rewind = Box::pin(args.rewind()) => rewind?,
+        () = stop.clone() => return Err(interrupted(false, 0)),
+    };
+    if let Some((cluster, request)) = rewind {
+        return Box::pin(restore_rewind::run(
+            &cluster,
+            request,
+            args.rewind_flags(),
+            stop,
+        ))
+        .await;
     }
     if args.dry_run {
         return tokio::select! {
@@ -341,6 +380,112 @@ impl Args {
         Some(VolumeRename { from, to })
     }
 
+    /// The keys of `--prefix` and `--range`; none without these flags.
+    fn selected_keys(&self) -> Result<Vec<RawRange>, Failure> {
+        let flags = RangeArgs {
+            ranges: self.ranges.clone(),
+            prefixes: self.prefixes.clone(),
+            volumes: Vec::new(),
+        };
+        flags.sorted_with_escapes()
+    }
+
+    fn renamed_prefix(&self) -> Result<Option<(Bytes, Bytes)>, Failure> {
+        let refused =
+            |what: &str, action: &str| Failure::new(Code::BadArguments, what).action(action);
+        let (old, new) = match (&self.prefixes[..], &self.new_name) {
+            (_, None) => return Ok(None),
+            ([old], Some(new)) => (key::parse_prefix(old), key::parse_prefix(new)),
+            _ => {
+                return Err(refused(
+                    "`--as` renames only one `--prefix`",
+                    "run one command for each prefix",
+                ));
+            }
+        };
+        if old.starts_with(&new) || new.starts_with(&old) {
+            return Err(refused(
+                "the keys of `--as` and of `--prefix` overlap",
+                "choose a prefix that begins differently, such as `old/user/` for `user/`",
+            ));
+        }
+        Ok(Some((old.into(), new.into())))
+    }
+
+    /// Returns the request if the selected keys have to be written in transactions, and not as files into an empty range.
+    async fn rewind(&self) -> Result<Option<(Cluster, Request)>, Failure> {
+        let keys = self.selected_keys()?;
+        let needs_cluster = self.until.is_some() || self.new_name.is_some();
+        let has_no_cluster = self.to.is_some() || (self.dry_run && !self.pd.is_given());
+        if keys.is_empty() || (has_no_cluster && !needs_cluster) {
+            return Ok(None);
+        }
+        let rename = self.renamed_prefix()?;
+        let (source, options) = self.source().await?;
+        let cluster = self.pd.connect().await?;
+        let meta = source.timeline.info().backup_meta.as_ref();
+        let source_cluster = meta.map(|meta| meta.cluster_id);
+        if !needs_cluster && can_ingest(&cluster, source_cluster, &keys).await? {
+            return Ok(None);
+        }
+
+        let unsupported = [
+            ("--accept-gaps", self.accept_gaps),
+            ("--accept-doubts", self.accept_doubts),
+            ("--accept-destroyed", self.accept_destroyed),
+            ("--log-only", self.log_only),
+            ("--snapshot", self.base.is_some()),
+            ("--staging", self.staging.is_some()),
+            ("--versions all", options.versions == Versions::All),
+        ];
+        if let Some((flag, _)) = unsupported.iter().find(|(_, is_given)| *is_given) {
+            let what =
+                format!("`{flag}` cannot be used for keys that are written into a live cluster");
+            return Err(Failure::new(Code::BadArguments, what)
+                .action("omit it, or restore the keys into a new cluster without `--as`"));
+        }
+        let archive = &self.storage.storage;
+        refuse_rounded(&self.keys.attach_to(archive)?, self.until.as_deref()).await?;
+        let request = Request {
+            source,
+            keys,
+            rename,
+            until: point_at(archive, self.until.as_deref()).await?,
+            options: pitr_queries::Options {
+                temp_dir: options.temp_dir,
+                cache_bytes: self.memory.get(),
+                index_dir: None,
+                access: Access::Scan,
+            },
+        };
+        Ok(Some((cluster, request)))
+    }
+
+    fn rewind_flags(&self) -> restore_rewind::Flags {
+        let prefixes = self
+            .prefixes
+            .iter()
+            .map(|it| format!("--prefix={}", quoted(it)));
+        let range = |(start, end): &RawRange| {
+            format!("--range={}:{}", hex::encode(start), hex::encode(end))
+        };
+        let mut repeated: Vec<_> = prefixes.chain(self.ranges.iter().map(range)).collect();
+        repeated.extend(
+            self.new_name
+                .iter()
+                .map(|it| format!("--as={}", quoted(it))),
+        );
+        let rate_limit = self.write.ratelimit;
+        repeated.extend((rate_limit > 0).then(|| format!("--ratelimit={rate_limit}B")));
+        restore_rewind::Flags {
+            repeated: repeated.join(" "),
+            is_confirmed: self.yes,
+            is_dry_run: self.dry_run,
+            rate_limit,
+            is_json: self.output.json,
+        }
+    }
+
     /// Opens everything that is read.
     async fn source(&self) -> Result<(LogSource, Options), Failure> {
         let point = point_at(&self.storage.storage, self.at.as_deref()).await?;
@@ -370,9 +515,10 @@ impl Args {
         let source = LogSource {
             timeline,
             when: When { point, now },
-            keys: self
-                .volume()
-                .map_or(KeySelection::Logged, KeySelection::Volume),
+            keys: match self.volume() {
+                Some(volume) => KeySelection::Volume(volume),
+                None => KeySelection::of(self.selected_keys()?),
+            },
             policy: Policy {
                 begin: Begin::of(base, self.log_only),
                 accept_gaps: self.accept_gaps,

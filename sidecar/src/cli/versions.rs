@@ -37,17 +37,19 @@ impl Version {
         }
     }
 
-    /// The value in a list: text as it is, other bytes as `\xFD`, and cut if it is long.
+    /// The value in a list.
     pub fn readable(&self) -> String {
-        let Some(value) = &self.value else {
-            return "deleted".to_owned();
-        };
-        match value.get(..SHOWN_BYTES) {
-            Some(begin) if value.len() > SHOWN_BYTES => {
-                format!("{}… ({} bytes)", key::readable(begin), value.len())
-            }
-            _ => key::readable(value),
+        self.value.as_deref().map_or("deleted".to_owned(), readable)
+    }
+}
+
+/// A value in a list: text as it is, other bytes as `\xFD`, and cut if it is long.
+pub(super) fn readable(value: &[u8]) -> String {
+    match value.get(..SHOWN_BYTES) {
+        Some(begin) if value.len() > SHOWN_BYTES => {
+            format!("{}… ({} bytes)", key::readable(begin), value.len())
         }
+        _ => key::readable(value),
     }
 }
 

@@ -130,7 +130,9 @@ impl World {
                 self.counts.borrow().exact
             }
             Step::ChangeVolume(_) | Step::ChangeTable(_) => self.now_ms,
-            Step::ExportTable(_) | Step::UndoTable(_) => self.counts.borrow().exact,
+            Step::ExportTable(_) | Step::UndoTable(_) | Step::Rewind(..) => {
+                self.counts.borrow().exact
+            }
             Step::ReadVolume(_) | Step::ReadStates => self.counts.borrow().exact,
             Step::InterruptRestore(..) => digest(self.target.unfinished.len()),
             Step::ChangeTarget(_) => self.target.may_refuse.into(),

@@ -106,8 +106,36 @@ impl Sequence {
         if seed % 17 == 3 && !setup.has_target_cluster {
             steps.extend(table_episode(rng));
         }
+        // At the end, so that the steps of recorded seeds stay as they are.
+        if seed % 4 == 1 {
+            steps.extend(rewind_episode(rng));
+        }
         Sequence { setup, steps }
     }
+}
+
+/// Keys are written and rewound while the log is intact, or lacks some changes. A restore then has to include the rewind.
+fn rewind_episode(rng: &mut StdRng) -> Vec<Step> {
+    let mut steps = vec![Step::Flush, Step::Snapshot];
+    for _ in 0..3 {
+        steps.extend((0..3).map(|_| Step::Write(rng.random())));
+        steps.push(pick(
+            rng,
+            [
+                Step::Flush,
+                Step::Flush,
+                Step::Flush,
+                Step::DeleteRange,
+                Step::LoseLogFile,
+            ],
+        ));
+    }
+    let until = rng
+        .random_bool(0.5)
+        .then(|| Time::Back(rng.random_range(1..6)));
+    let rewind = Step::Rewind(Time::Back(rng.random_range(6..14)), until);
+    steps.extend([Step::Flush, rewind, Step::Flush, Step::Gaps]);
+    steps
 }
 
 /// A table of TiDB is written, repaired and dropped. It is exported before and after a change of the archive.

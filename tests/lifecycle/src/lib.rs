@@ -27,6 +27,7 @@ mod model;
 mod oracle;
 mod process;
 mod readers;
+mod rewind;
 mod rollback;
 mod second_copy;
 pub mod seven_years;

@@ -30,7 +30,7 @@ use crate::storage::ModelStorage;
 use crate::{Bug, Invariant, Violation, World};
 
 /// What a restore of some keys only reads: none of those that bypass the log.
-const PART: (&[u8], &[u8]) = (b"a", b"q");
+pub(crate) const PART: (&[u8], &[u8]) = (b"a", b"q");
 
 impl World {
     /// Restores a time without leaving a trace in the archive.

@@ -89,6 +89,10 @@ impl World {
         }
     }
 
+    pub(crate) fn has_open_transaction(&self) -> bool {
+        self.unflushed.open_transaction.is_some()
+    }
+
     /// The record that the open transaction has written.
     fn open_value(&self) -> Option<KvRecord> {
         let open = self.unflushed.open_transaction.as_ref()?;

@@ -382,6 +382,8 @@ pub enum Step {
     ExportTable(Option<Time>),
     /// `tables ls`, `tables ddl` and `tables history` since this time, and `tables undo` of the next changes.
     UndoTable(Time),
+    /// `restore point --range --yes` in the source cluster, from the first time until the second one, or until now.
+    Rewind(Time, Option<Time>),
     /// `gaps` and `status`, and a restore of the edges of what they call restorable.
     Gaps,
     /// A reader.

@@ -407,6 +407,7 @@ impl World {
             Step::ChangeTable(work) => self.change_table(work),
             Step::ExportTable(time) => return Box::pin(self.check_export(time)).await.map(drop),
             Step::UndoTable(since) => return Box::pin(self.check_undo(since)).await.map(drop),
+            Step::Rewind(at, until) => return Box::pin(self.rewind(at, until)).await,
             Step::Gaps => return self.check_gaps().await,
             Step::Read(reader, time) => return self.check_reader(reader, time).await,
             Step::ReadStates => return Box::pin(self.check_states()).await,

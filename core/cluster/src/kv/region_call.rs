@@ -57,6 +57,7 @@ region_answer!(
     BatchGetResponse,
     PrewriteResponse,
     CommitResponse,
+    BatchRollbackResponse,
     DeleteRangeResponse,
     SplitRegionResponse,
 );

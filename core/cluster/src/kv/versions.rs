@@ -57,7 +57,11 @@ fn key_itself(key: &Bytes) -> &Bytes {
 }
 
 /// The first items, as far as their ascending user keys are in the region.
-fn inside<'a, T>(region: &Region, items: &'a [T], key: impl Fn(&T) -> &Bytes) -> &'a [T] {
+pub(super) fn inside<'a, T>(
+    region: &Region,
+    items: &'a [T],
+    key: impl Fn(&T) -> &Bytes,
+) -> &'a [T] {
     let range = region.range();
     &items[..items.partition_point(|item| range.contains(EncodedKey::encode(key(item)).as_bytes()))]
 }

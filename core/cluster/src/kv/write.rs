@@ -1,23 +1,19 @@
 //! Writes into a cluster: single keys and restored keys in transactions, and the removal of a whole range.
 
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
 use bytes::Bytes;
-use pitr_format::{EncodedKey, Ts};
+use pitr_format::Ts;
 use pitr_proto::kvrpcpb;
 
 use super::error::{KvError, refused};
 use super::region_call::{Stub, start_behind};
 use super::scan::KvClient;
+use super::transaction::{Commit, Extent};
 use crate::pd::Region;
 
 /// How long the lock of a writer lives that died.
 const LOCK_TTL: Duration = Duration::from_secs(10);
-
-/// The `txn_source` of the transactions of a restore, which distinguishes them from those of clients. It has to fit into the low
-/// byte, where TiCDC uses 1 to 15: change streams omit rows that have a higher bit set.
-pub(super) const RESTORE_SOURCE: u64 = 0xF0;
 
 impl KvClient {
     /// Writes one key.
@@ -46,41 +42,24 @@ impl KvClient {
 
     /// Writes restored pairs, whose keys must ascend, with one transaction for each region. Commits have one phase, so a process
     /// that is killed leaves no locks. [`KvClient::written_since`] ignores these writes.
-    pub async fn put_restored(&self, mut pairs: &[(Bytes, Bytes)]) -> Result<(), KvError> {
-        while let Some((primary, _)) = pairs.first() {
+    pub async fn put_restored(&self, pairs: &[(Bytes, Bytes)]) -> Result<(), KvError> {
+        let put = |(key, value): &(Bytes, Bytes)| (key.clone(), Some(value.clone()));
+        let writes: Vec<_> = pairs.iter().map(put).collect();
+        let mut writes = &writes[..];
+        while !writes.is_empty() {
             let start = self.pd().tso().await?;
-            // A retry must not add keys: if the first attempt was committed, TiKV reports success without writing them.
-            let count = AtomicUsize::new(pairs.len());
-            let prewrite = |mut stub: Stub, context, region: &Region| {
-                let range = region.range();
-                let inside = pairs
-                    .partition_point(|(key, _)| range.contains(EncodedKey::encode(key).as_bytes()));
-                let count = count.fetch_min(inside, Relaxed).min(inside);
-                let context = kvrpcpb::Context {
-                    txn_source: RESTORE_SOURCE,
-                    ..context
-                };
-                let request = kvrpcpb::PrewriteRequest {
-                    try_one_pc: true,
-                    min_commit_ts: start.get() + 1,
-                    ..prewrite_request(context, kvrpcpb::Op::Put, &pairs[..count], start)
-                };
-                async move { stub.kv_prewrite(request).await }
-            };
-            let (answer, _) = self.call("KvPrewrite", primary, prewrite).await?;
-            if let Some(error) = answer.errors.first() {
-                return Err(refused("KvPrewrite", error));
+            match self
+                .commit_writes(start, writes, Extent::FirstRegion)
+                .await?
+            {
+                Commit::Done { count, .. } => writes = &writes[count..],
+                Commit::Contended(key) => {
+                    return Err(KvError::Refused {
+                        call: "KvPrewrite",
+                        text: format!("a client is writing the key {}", key.escape_ascii()),
+                    });
+                }
             }
-            let (written, rest) = pairs.split_at(count.into_inner());
-            if answer.one_pc_commit_ts == 0 {
-                self.commit(primary, start).await?;
-                // Reading them commits the other keys, in whichever regions they are now.
-                let (last, _) = &written[written.len() - 1];
-                let now = self.pd().tso().await?;
-                let mut scan = self.scan(primary.clone(), [last, &[0][..]].concat(), now);
-                while scan.next_page().await?.is_some() {}
-            }
-            pairs = rest;
         }
         Ok(())
     }

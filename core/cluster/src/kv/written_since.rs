@@ -11,7 +11,7 @@ use pitr_format::{EncodedKey, Ts};
 use super::error::KvError;
 use super::record_page::user_key;
 use super::scan::KvClient;
-use super::write::RESTORE_SOURCE;
+use super::transaction::RESTORE_SOURCE;
 
 /// Something that was written.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -42,7 +42,7 @@ pub(crate) struct Restore<'a> {
 /// Lets the workers of the target restore as much as they can. Returns at once if it has none, or if this restore cannot use them.
 pub(crate) async fn delegate(restore: Restore<'_>) -> Result<(), Failure> {
     let Restore { plan, options, .. } = restore;
-    let is_possible = plan.log.is_some() && plan.volume.is_none() && options.staging.is_none();
+    let is_possible = plan.log.is_some() && !plan.is_part && options.staging.is_none();
     if options.workers.is_none() || !is_possible {
         return Ok(());
     }

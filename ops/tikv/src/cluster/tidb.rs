@@ -22,7 +22,7 @@ pub const NO_FULL_BACKUP: &str = "the cluster contains TiDB data, but no full ba
 /// The steps after a restore.
 pub const BEFORE_START: &str = "the target contains TiDB data. Start the same version of TiDB as the source had, and block applications until these \
  steps are done: if `mysql.tidb` has no row `tikv_gc_safe_point`, add it with the restored \
- time; apply placement policies, resource groups and TiFlash replicas again; run `ADMIN CHECK TABLE`. See docs/tidb.md";
+ time; apply placement policies and resource groups again; run `ADMIN CHECK TABLE`. See docs/tidb.md";
 
 /// The schema of TiDB, if the cluster has one and answers soon.
 pub async fn schema(cluster: &Cluster) -> Option<TidbSchema> {

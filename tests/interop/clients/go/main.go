@@ -19,6 +19,7 @@ var commands = map[string]func(*txnkv.Client, []string) error{
 	"split":        split,
 	"steady":       steady,
 	"digest":       digest,
+	"bank":         bank,
 }
 
 func exitOnError(err error) {
@@ -30,7 +31,7 @@ func exitOnError(err error) {
 
 func main() {
 	if len(os.Args) < 3 || commands[os.Args[1]] == nil {
-		fmt.Fprintln(os.Stderr, "usage: client-go read|workload|dump|commit-times|load|split|steady|digest PD [ARGUMENTS]")
+		fmt.Fprintln(os.Stderr, "usage: client-go read|workload|dump|commit-times|load|split|steady|digest|bank PD [ARGUMENTS]")
 		os.Exit(2)
 	}
 	log.ReplaceGlobals(zap.NewNop(), &log.ZapProperties{Level: zap.NewAtomicLevel()})
