@@ -70,8 +70,8 @@ class WithLog(unittest.TestCase):
 
         wait_until("the log is protected", self.limit_seconds, is_protected)
 
-    def flush(self, ends: int = 0) -> None:
-        self.run_command("log", "flush", "-u", self.cluster.pd, ends=ends)
+    def flush(self) -> None:
+        self.run_command("log", "flush", "-u", self.cluster.pd)
 
     def state(self, client: Any = None) -> State:
         client = client or self.client
@@ -148,6 +148,19 @@ class Rewinds(WithLog):
 
         self.assertEqual(self.state(), {b"k/2": b"1"})
 
+    def test_a_revert_keeps_what_clients_did_between_the_plan_and_the_rewind(self) -> None:
+        good = commit(self.client, {b"k/1": b"good", b"k/2": b"good"})
+        commit(self.client, {b"k/1": b"bad", b"k/2": b"bad"})
+        plan = self.rewind("--prefix", "k/", "--at", good)
+        commit(self.client, {b"k/1": b"good"})
+        commit(self.client, {b"k/3": b"valid"})
+        before = self.state()
+
+        (result,) = self.follow(plan["apply_command"])
+        self.follow(result["revert_command"], 0, "--yes")
+
+        self.assertEqual(self.state(), before)
+
     def test_the_locks_of_dead_clients_are_cleared_and_their_commits_kept(self) -> None:
         keys = [b"k/01", b"k/02", b"k/07", b"k/08"]
         good = commit(self.client, dict.fromkeys(keys, b"1"))
@@ -166,24 +179,24 @@ class Rewinds(WithLog):
         self.assertEqual(self.state(), dict.fromkeys(keys, b"1") | dict.fromkeys([b"k/08", b"other"], b"committed"))
 
     def test_after_a_range_delete_all_keys_are_compared_and_inexact_times_are_refused(self) -> None:
-        good = commit(self.client, {b"k/01": b"1", b"k/02": b"1", b"k/07": b"1"})
+        good = commit(self.client, dict.fromkeys([b"k/00", b"k/01", b"k/02", b"k/07"], b"1"))
         before = self.state()
         time.sleep(DATING_SECONDS)
         self.flush()
-        self.client.call("KvDeleteRange", b"k/01", start_key=b"k/01", end_key=b"k/02")
+        self.client.call("KvDeleteRange", b"k/01", start_key=b"k/00", end_key=b"k/02")
         inexact = commit(self.client, {b"k/07": b"2"})
-        self.flush(UNVERIFIED)
 
-        self.assertIn("not exact", self.restore("--prefix", "k/", "--at", inexact, "--yes", ends=UNVERIFIED).stderr)
         plan = self.rewind("--prefix", "k/", "--at", good)
         self.assertIn("range", plan["comparison_reason"])
-        commit(self.client, {b"k/later": b"valid"})
-        self.follow(plan["apply_command"])
+        self.assertIn("not exact", self.restore("--prefix", "k/", "--at", inexact, "--yes", ends=UNVERIFIED).stderr)
+        later: Changes = {b"k/later": b"valid", b"k/00": None}
+        commit(self.client, later)
+        self.follow(plan["apply_command"], PARTIAL)
 
-        self.assertEqual(self.state(), before | {b"k/later": b"valid"})
+        self.assertEqual(self.state(), applied(before, later))
 
     def test_keys_are_put_beside_the_live_ones(self) -> None:
-        good = commit(self.client, {b"k/1": b"1", b"k/2": b"2", b"used/1": b"1"})
+        good = commit(self.client, {b"k/1": b"1", b"k/2": b"2", b"used/1": b"other"})
         commit(self.client, {b"k/1": b"wrong"})
         live = self.state()
 
@@ -192,6 +205,10 @@ class Rewinds(WithLog):
         self.restore("--prefix", "k/", "--as", "used/", "--at", good, "--yes", ends=CONFLICT)
         self.restore("--prefix", "k/", "--as", "old/", "--at", self.client.now(), "--yes", ends=CONFLICT)
         self.restore("--prefix", "k/", "--as", "k/old/", "--at", good, ends=USAGE)
+
+        # What is left of a copy looks like an interrupted one.
+        commit(self.client, {b"old/2": None})
+        self.follow(self.rewind("--prefix", "k/", "--as", "old/", "--at", good)["apply_command"])
 
         self.assertEqual(self.state(), live | {b"old/1": b"1", b"old/2": b"2"})
 
@@ -202,7 +219,8 @@ class Rewinds(WithLog):
         target = self.start_cluster("target")
         client = TxnClient(target.pd)
 
-        self.restore("--prefix", "k/", "--at", at, pd=target.pd)
+        for _ in range(2):
+            self.assertEqual(json.loads(self.restore("--prefix", "k/", "--at", at, "--json", pd=target.pd).stdout)["keys"], 1)
         self.assertEqual(self.state(client), {b"k/1": b"1"})
         commit(client, {b"k/1": b"in use"})
         self.restore("--range", f":{b'k/'.hex()}", "--range", f"{b'k0'.hex()}:", "--at", at, pd=target.pd)
@@ -224,10 +242,16 @@ class Rewinds(WithLog):
             (["--prefix", "vol\\xFDA", "--at", good], USAGE, "volumes undo"),
             (["--prefix", "t", "--at", good], USAGE, "tables undo"),
             (["--prefix", "k/typo", "--at", good], 10, "no such keys"),
+            (["--prefix", "k/typo", "--at", good, "--until", good + 1], 10, "no such keys"),
         ]:
             with self.subTest(flags):
                 self.assertIn(text, self.restore(*flags, "--yes", ends=ends).stderr)
         self.assertEqual(self.state(), live)
+
+        self.flush()
+        target = self.start_cluster("target")
+        self.assertIn("keys of TiDB", self.restore("--range", ":", pd=target.pd, ends=USAGE).stderr)
+        self.assertIn("JuiceFS volume", self.restore("--prefix", "vol\\xFDA", pd=target.pd, ends=USAGE).stderr)
 
 
 class BusyRewinds(WithLog):
@@ -272,6 +296,7 @@ class BusyRewinds(WithLog):
         *conflicts, result = map(json.loads, done.stdout.splitlines())
         self.assertEqual(done.returncode, PARTIAL if conflicts else 0, done.stderr)
         self.assertGreater(result["already_rewound"], 0)
+        self.assertEqual(result["reverts_clients_since"], plan["until"])
         self.assertLessEqual({value_of(conflict["key"]) for conflict in conflicts}, set(valid))
         self.assertEqual(self.state(), applied(before, valid))
         self.assert_restores_the_present()

@@ -212,7 +212,7 @@ impl Pacer {
                         return Event::RoundDue;
                     }
                 }
-                Ok(()) = self.pace.changed() => {}
+                Ok(()) = self.pace.changed() => self.idleness = Idleness::default(),
                 () = sleep_until(due.unwrap_or_else(Instant::now)), if due.is_some() => {
                     if self.collects_until.take().is_some() {
                         break;

@@ -186,9 +186,24 @@ pub async fn can_ingest(
 ) -> Result<bool, Failure> {
     let ranges = EncodedRange::of_user_keys(keys);
     let (tasks, _) = cluster.tasks.list().await?;
-    Ok(source_cluster != Some(cluster.pd.cluster_id())
-        && !tasks.iter().any(|task| task.logs_any_of(&ranges))
-        && !transactions::are_needed(cluster, Versions::Newest).await?)
+    let is_logged = tasks.iter().any(|task| task.logs_any_of(&ranges));
+    if source_cluster == Some(cluster.pd.cluster_id()) || is_logged {
+        return Ok(false);
+    }
+
+    // An unfinished restore has to be resumed first, and a repeated one shows its result.
+    let is_same = |plan: ledger::Plan| plan.identity.target_ranges() == ranges;
+    let is_begun = ledger::Plan::read_unfinished(cluster).await?.is_some()
+        || ledger::Plan::read_complete(cluster)
+            .await?
+            .is_some_and(is_same);
+    Ok(is_begun
+        || !transactions::are_needed(cluster, Versions::Newest).await?
+        || cluster
+            .kv()
+            .first_leftover(vec![EncodedRange::ALL])
+            .await?
+            .is_none())
 }
 
 /// Plans a restore, also one that would be refused for gaps, and checks its target as [`run`] does.

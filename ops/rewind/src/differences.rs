@@ -6,7 +6,9 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
+use futures::{StreamExt, TryStreamExt, stream};
 use pitr_failure::{Code, Failure};
+use pitr_queries::key_join::Pages;
 use prost::Message;
 
 /// A batch is at most one transaction in each region.
@@ -25,9 +27,9 @@ pub struct Difference {
     /// Its value at the end of the period.
     #[prost(bytes = "bytes", optional, tag = "3")]
     pub undone: Option<Bytes>,
-    /// The first commit of this key after the period, if the log has one.
-    #[prost(uint64, optional, tag = "4")]
-    pub written_again: Option<u64>,
+    /// Whether the log has a write of this key after the period.
+    #[prost(bool, tag = "4")]
+    pub is_written_again: bool,
 }
 
 /// What a rewind does to a key.
@@ -66,7 +68,7 @@ impl Difference {
     pub fn standing(&self, present: Option<&Bytes>) -> Standing {
         if present == self.wanted.as_ref() {
             Standing::Rewound
-        } else if present == self.undone.as_ref() && self.written_again.is_none() {
+        } else if present == self.undone.as_ref() && !self.is_written_again {
             Standing::Pending
         } else {
             Standing::Conflict
@@ -148,6 +150,15 @@ impl Differences {
         stored.chain(last.map(|last| Ok(last.clone())))
     }
 
+    /// Reads them for a join.
+    pub(crate) fn pages(&self) -> Pages<'_, Difference> {
+        let by_key = |batch: Vec<Difference>| {
+            let pairs = batch.into_iter().map(|it| (it.key.clone(), it));
+            pairs.collect()
+        };
+        stream::iter(self.batches()).map_ok(by_key).boxed()
+    }
+
     fn start_of(&self, batch: usize) -> u64 {
         self.ends[..batch].last().copied().unwrap_or_default()
     }
@@ -174,7 +185,7 @@ mod tests {
             key: number.to_be_bytes().to_vec().into(),
             wanted: Some(vec![7; if number == 3000 { BATCH_BYTES } else { 0 }].into()),
             undone: None,
-            written_again: None,
+            is_written_again: false,
         };
         let mut differences = Differences::create(&std::env::temp_dir()).unwrap();
         for number in 0..3002 {

@@ -6,17 +6,20 @@
 //! | module | |
 //! |---|---|
 //! | `target` | checks the cluster, and chooses how to plan |
+//! | `applications` | refuses the keys of TiDB and JuiceFS |
 //! | `plan` | finds the differences, from the log or by comparing two states |
 //! | `logged_changes` | reads the changes of the period from the log |
 //! | `differences` | keeps them in a temporary file |
 //! | `writer` | writes and verifies them |
 
+mod applications;
 mod differences;
 mod logged_changes;
 mod plan;
 mod target;
 mod writer;
 
+pub use applications::refuse_in_archive;
 pub use differences::{Difference, Differences, Kind, Standing};
 pub use logged_changes::{SplitTransaction, SplitTransactions};
 pub use plan::{Period, Plan};

@@ -67,12 +67,12 @@ pub struct SplitTransactions {
 }
 
 impl LoggedChanges {
-    /// Reads the log from the start of the period up to `now`.
-    pub async fn read(period: &Period, now: Ts) -> Result<Self, Failure> {
-        let data = open_log(period, &period.keys, [period.start, now]).await?;
+    /// Reads the keys that were written from `start` to `end`, and their later writes up to `now`.
+    pub async fn read(period: &Period, [start, end]: [Ts; 2], now: Ts) -> Result<Self, Failure> {
+        let data = open_log(period, &period.keys, [start, now]).await?;
         let visitor = KeyVisitor {
-            start: period.start,
-            end: period.end,
+            start,
+            end,
             newer: None,
             failure: None,
             changes: LoggedChanges {
@@ -82,7 +82,7 @@ impl LoggedChanges {
                 doubt: None,
             },
         };
-        let visiting = data.visit_versions(&period.keys, [period.start, now], visitor);
+        let visiting = data.visit_versions(&period.keys, [start, now], visitor);
         let visitor = data.while_read(visiting).await?;
         let changes = LoggedChanges {
             doubt: data.plan().trust(Purpose::Keys).require().err(),
@@ -132,7 +132,7 @@ impl VersionVisitor for KeyVisitor {
                 key,
                 wanted: None,
                 undone: version.value.map(Bytes::copy_from_slice),
-                written_again: newer.map(Ts::get),
+                is_written_again: newer.is_some(),
             };
             if let Err(failure) = changes.keys.push(change) {
                 self.failure = Some(failure);

@@ -1,7 +1,7 @@
 //! Finds the keys whose values differ between the ends of a period.
 
 use bytes::Bytes;
-use futures::{StreamExt, TryStreamExt, stream};
+use futures::{StreamExt, TryStreamExt};
 use pitr_catalog::{Timeline, When};
 use pitr_failure::{Code, Failure, advice, command};
 use pitr_format::{RawRange, Ts};
@@ -13,9 +13,9 @@ use pitr_queries::{Access, Options};
 use pitr_reader::{Begin, KeySelection, LogSource, Policy, Purpose};
 use pitr_volume::ranges::mark_of;
 
+use crate::applications::refusal_of_volume;
 use crate::differences::{Difference, Differences};
 use crate::logged_changes::{LoggedChanges, SplitTransactions};
-use crate::target::refusal_of_volume;
 
 /// The changes that are undone, and the archive that has them.
 pub struct Period {
@@ -61,9 +61,10 @@ impl Period {
         compare: impl AsyncFnOnce() -> Result<Differences, Failure>,
     ) -> Result<Plan, Failure> {
         let changes = match now {
-            Ok(now) => Box::pin(LoggedChanges::read(self, now)).await,
+            Ok(now) => Box::pin(LoggedChanges::read(self, [self.start, self.end], now)).await,
             Err(behind) => Err(behind),
         };
+        let compare = async || Box::pin(self.mark_later_writes(compare().await?)).await;
         let changes = match changes {
             Ok(changes) => changes,
             Err(failure) => {
@@ -101,7 +102,7 @@ impl Period {
                 key,
                 wanted: left,
                 undone: right,
-                written_again: None,
+                is_written_again: false,
             })
         };
         let join = KeyJoin::new(wanted.boxed(), at_end);
@@ -138,27 +139,55 @@ impl Period {
             Access::Scan
         };
         let reader = self.open_exact(keys, self.start, access).await?;
-        let by_key = |batch: Vec<Difference>| {
-            let pairs = batch.into_iter().map(|change| (change.key.clone(), change));
-            pairs.collect()
-        };
-        let changed = stream::iter(changes.keys.batches()).map_ok(by_key);
         let difference = |pair: KeyPair<Bytes, Difference>| {
             Some(Difference {
                 wanted: pair.left,
                 ..pair.right?
             })
         };
-        let join = KeyJoin::new(values_of(&reader, keys), changed.boxed());
+        let join = KeyJoin::new(values_of(&reader, keys), changes.keys.pages());
         let differences = self.collect(join, difference).await?;
         require_exact(&reader)?;
         Ok(differences)
     }
 
-    async fn collect<R>(
+    /// A comparison misses a write that has left a value as it was, such as a second deletion. Only the log shows that, if it can be read.
+    async fn mark_later_writes(&self, differences: Differences) -> Result<Differences, Failure> {
+        let logged = self.timeline.info().log_max.unwrap_or_default();
+        if logged <= self.end {
+            return Ok(differences);
+        }
+        let Ok(later) = LoggedChanges::read(self, [self.end, logged], logged).await else {
+            return Ok(differences);
+        };
+        let marked = |pair: KeyPair<Difference, Difference>| {
+            Some(Difference {
+                is_written_again: pair.right.is_some(),
+                ..pair.left?
+            })
+        };
+        let join = KeyJoin::new(differences.pages(), later.keys.pages());
+        self.collect(join, marked).await
+    }
+
+    /// Returns whether any of the keys has a value at the start.
+    pub(crate) async fn has_keys_at_start(&self) -> Result<bool, Failure> {
+        let reader = self
+            .open_exact(&self.keys, self.start, Access::Lookups)
+            .await?;
+        let mut pages = reader.pages(&self.keys);
+        while let Some(page) = pages.try_next().await? {
+            if !page.is_empty() {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    async fn collect<L, R>(
         &self,
-        mut join: KeyJoin<'_, Bytes, R>,
-        difference: impl Fn(KeyPair<Bytes, R>) -> Option<Difference>,
+        mut join: KeyJoin<'_, L, R>,
+        difference: impl Fn(KeyPair<L, R>) -> Option<Difference>,
     ) -> Result<Differences, Failure> {
         let mut differences = Differences::create(&self.options.temp_dir)?;
         while let Some(pair) = join.next().await? {
@@ -231,6 +260,6 @@ fn require_exact(reader: &KeyReader) -> Result<(), Failure> {
         .action(advice![
             "choose a point in time that ",
             command!["gaps", Archive],
-            " shows as exact, or restore the keys into a new cluster"
+            " shows as exact, or restore all keys into a new cluster"
         ]))
 }

@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::{StreamExt, stream};
-use pitr_catalog::{When, lineage};
+use pitr_catalog::{Timeline, When, lineage};
 use pitr_checks::while_gc_is_held;
 use pitr_cluster::kv::Scan;
 use pitr_failure::{Code, Failure, advice, command};
 use pitr_format::catalog::UnloggedKind;
-use pitr_format::{RawRange, Ts, tidb_keys};
+use pitr_format::{RawRange, Ts};
 use pitr_notation::time::Point;
 use pitr_notation::{ranges, time};
 use pitr_queries::Options;
@@ -17,9 +17,8 @@ use pitr_queries::key_join::Pages;
 use pitr_reader::{KeySelection, LogSource, Purpose};
 use pitr_recovery_window::present::Present;
 use pitr_tikv::cluster::{Cluster, scan};
-use pitr_tikv::juicefs;
-use pitr_volume::ranges::volume_of;
 
+use crate::applications::refuse_in_cluster;
 use crate::differences::{Differences, Kind};
 use crate::logged_changes::SplitTransactions;
 use crate::plan::{Period, Plan};
@@ -62,7 +61,7 @@ pub async fn prepare(cluster: &Cluster, request: Request) -> Result<Prepared, Fa
 }
 
 async fn check_and_plan(cluster: &Cluster, mut request: Request) -> Result<Prepared, Failure> {
-    refuse_applications(cluster, &request.keys).await?;
+    refuse_in_cluster(cluster, &request.keys).await?;
     let timeline = &request.source.timeline;
     let meta = timeline.info().backup_meta.as_ref();
     let is_source = meta.is_some_and(|meta| meta.cluster_id == cluster.pd.cluster_id());
@@ -87,7 +86,7 @@ async fn check_and_plan(cluster: &Cluster, mut request: Request) -> Result<Prepa
     let compare = async || compare(cluster, &period, now).await;
     let plan = Box::pin(period.plan(logged.map(|()| now), compare)).await?;
     let is_empty = scan::is_empty(cluster, &period.keys, now).await?;
-    if is_empty && period.end == now && plan.differences.count() == 0 {
+    if is_empty && plan.differences.count() == 0 && !period.has_keys_at_start().await? {
         return Err(no_keys(&period));
     }
     let is_revertible = is_logged
@@ -109,10 +108,21 @@ async fn catch_up(
     cluster: &Cluster,
     source: &mut LogSource,
 ) -> Result<(Ts, Result<(), Failure>), Failure> {
-    let present = Present::of_cluster(source.timeline.archive(), cluster).await?;
-    let logged = present.wait(present.at, LOG_TIMEOUT).await.map(drop);
-    source.timeline = Box::pin(source.timeline.clone().reopen()).await?;
-    Ok((present.at, logged))
+    let mut is_first = true;
+    loop {
+        let present = Present::of_cluster(source.timeline.archive(), cluster).await?;
+        let logged = present.wait(present.at, LOG_TIMEOUT).await.map(drop);
+        source.timeline = Box::pin(source.timeline.clone().reopen()).await?;
+        // The wait may have revealed a range delete. Only a later time is known to follow it, which the printed command needs.
+        if !std::mem::take(&mut is_first) || !may_be_changed_after(&source.timeline, present.at) {
+            return Ok((present.at, logged));
+        }
+    }
+}
+
+fn may_be_changed_after(timeline: &Timeline, time: Ts) -> bool {
+    let mut unlogged = timeline.archive().catalog().unlogged.iter();
+    unlogged.any(|change| change.kind != UnloggedKind::SchemaChange && change.to > time)
 }
 
 async fn period_of(request: Request, now: Ts) -> Result<Period, Failure> {
@@ -147,10 +157,7 @@ async fn period_of(request: Request, now: Ts) -> Result<Period, Failure> {
 
 /// The cluster has the end of the period until GC, a range delete or an ingest changes it.
 async fn compare(cluster: &Cluster, period: &Period, now: Ts) -> Result<Differences, Failure> {
-    let mut unlogged = period.timeline.archive().catalog().unlogged.iter();
-    let may_be_changed = period.end < now
-        && unlogged.any(|it| it.kind != UnloggedKind::SchemaChange && it.to > period.end);
-    if !may_be_changed {
+    if period.end == now || !may_be_changed_after(&period.timeline, period.end) {
         match Box::pin(compare_with_cluster(cluster, period)).await {
             Err(failure) if failure.code == Code::HistoryGone => {}
             compared => return compared?,
@@ -179,7 +186,7 @@ fn pages(cluster: &Cluster, keys: Vec<RawRange>, at: Ts) -> Pages<'static, Bytes
     pages.boxed()
 }
 
-/// Keys under another prefix, or in another cluster, have no history in the archive. So they are only added where no client has written.
+/// Keys under another prefix, or in another cluster, have no history in the archive. So they are only added to a range that has no other keys.
 async fn prepare_copy(
     cluster: &Cluster,
     mut request: Request,
@@ -197,19 +204,9 @@ async fn prepare_copy(
     }
     let period = period_of(request, cluster.now().await?).await?;
     let keys = period.target_keys();
-    refuse_applications(cluster, &keys).await?;
+    refuse_in_cluster(cluster, &keys).await?;
 
     let is_empty = scan::is_empty(cluster, &keys, period.end).await?;
-    for (start, end) in keys.iter().filter(|_| !is_empty).cloned() {
-        // The keys of an interrupted run do not count.
-        if let Some(written) = cluster
-            .kv()
-            .written_since(start, end, Ts::ZERO, b"")
-            .await?
-        {
-            return Err(not_empty(&period, &written.key));
-        }
-    }
     let differences = Box::pin(compare_with_cluster(cluster, &period)).await??;
     for batch in differences.batches() {
         if let Some(other) = batch?.iter().find(|it| it.kind() != Kind::PutBack) {
@@ -219,7 +216,18 @@ async fn prepare_copy(
     if is_empty && differences.count() == 0 {
         return Err(no_keys(&period));
     }
+    // Otherwise this would undo the deletions of clients. The keys of an interrupted run do not count, and the comparison has cleared its locks.
+    for (start, end) in keys.into_iter().filter(|_| period.rename.is_none()) {
+        if let Some(written) = cluster
+            .kv()
+            .written_since(start, end, Ts::ZERO, b"")
+            .await?
+        {
+            return Err(not_empty(&period, &written.key));
+        }
+    }
     Ok(Prepared {
+        needs_confirmation: period.rename.is_some() && !is_empty && differences.count() > 0,
         period,
         plan: Plan {
             differences,
@@ -227,7 +235,6 @@ async fn prepare_copy(
             split_transactions: SplitTransactions::default(),
         },
         is_copy: true,
-        needs_confirmation: false,
         is_revertible: false,
     })
 }
@@ -239,7 +246,7 @@ fn not_empty(period: &Period, key: &[u8]) -> Failure {
             "choose a prefix that is not in use",
         ),
         None => (
-            "the range has other keys, and the archive has the history of another cluster",
+            "clients have written to the range, and the archive has the history of another cluster",
             "restore the keys beside the live ones with `--as PREFIX`, or specify the archive of this cluster",
         ),
     };
@@ -258,46 +265,5 @@ fn no_keys(period: &Period) -> Failure {
         "check the keys and the time; ",
         command!["scan", Archive, "--at TIME --limit 10"],
         " shows the first keys"
-    ])
-}
-
-/// These applications cache their keys, and keep counters and files that must agree with them.
-async fn refuse_applications(cluster: &Cluster, keys: &[RawRange]) -> Result<(), Failure> {
-    let is_of_tidb = [tidb_keys::all_tables(), ranges::prefix_range(b"m")]
-        .iter()
-        .any(|of_tidb| ranges::overlap(keys, of_tidb));
-    if is_of_tidb && cluster.kv().tidb_schema().await?.is_some() {
-        let what =
-            "the range has keys of TiDB, whose rows, indexes and schema must stay consistent";
-        return Err(Failure::new(Code::BadRange, what).action(advice![
-            "undo changed rows with ",
-            command!["tables undo", "DB.TABLE --since TIME", Archive],
-            ", or get a dropped table with ",
-            command!["tables export", "DB.TABLE --to DIR", Archive]
-        ]));
-    }
-
-    // A range may lie inside a volume, without its settings.
-    let bounds = keys.iter().flat_map(|(start, end)| [start, end]);
-    let mut searched: Vec<_> = bounds
-        .filter_map(|key| volume_of(key).map(juicefs::range_of))
-        .collect();
-    searched.extend_from_slice(keys);
-    let volumes = juicefs::volumes(cluster, &searched, cluster.now().await?).await?;
-    let is_selected = |volume: &&String| ranges::overlap(keys, &juicefs::range_of(volume));
-    match volumes.iter().find(is_selected) {
-        Some(volume) => Err(refusal_of_volume(volume)),
-        None => Ok(()),
-    }
-}
-
-pub(crate) fn refusal_of_volume(volume: &str) -> Failure {
-    let what = format!(
-        "the range has keys of the JuiceFS volume {volume:?}, which must agree with its clients and its bucket"
-    );
-    Failure::new(Code::BadRange, what).action(advice![
-        "undo changed files with ",
-        command!["volumes undo", "PATH --since TIME", Archive],
-        ", or restore the whole volume with `--volume NAME --as NEW_NAME`"
     ])
 }

@@ -47,7 +47,7 @@ pub struct Outcome {
     pub rewound_before: u64,
     /// The keys that were left as they are.
     pub conflicts: u64,
-    /// The first and the last commit, including those of an interrupted run as far as the log shows them.
+    /// The first and the last commit of this run.
     pub commits: Option<[Ts; 2]>,
 }
 
@@ -247,12 +247,7 @@ impl<'a> Writer<'a> {
             let present = values.remove(&difference.key);
             match difference.standing(present.as_ref()) {
                 Standing::Pending => pending.push(difference),
-                Standing::Rewound => {
-                    outcome.rewound_before += 1;
-                    if let Some(earlier) = difference.written_again {
-                        outcome.add_commit(Ts::new(earlier));
-                    }
-                }
+                Standing::Rewound => outcome.rewound_before += 1,
                 Standing::Conflict => {
                     outcome.conflicts += 1;
                     (self.report_conflict)(Conflict {

@@ -33,7 +33,7 @@ use pitr_restore::{
 };
 use pitr_restore_worker::restore::Versions;
 use pitr_restore_worker::{Env, Progress};
-use pitr_rewind::Request;
+use pitr_rewind::{Request, refuse_in_archive};
 use pitr_tikv::cluster::raw_keys::RawKeys;
 use pitr_tikv::cluster::{Cluster, now_or_local};
 use schemars::JsonSchema;
@@ -53,6 +53,9 @@ use super::{Outcome, output, progress, restore_result};
 
 /// The longest time between two attempts with `--wait-for-imports`.
 const IMPORT_POLL: Duration = Duration::from_secs(15);
+
+/// The default of `--memory`, which a printed command need not repeat.
+const DEFAULT_MEMORY_MIB: u64 = 512;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -415,13 +418,28 @@ impl Args {
     /// Returns the request if the selected keys have to be written in transactions, and not as files into an empty range.
     async fn rewind(&self) -> Result<Option<(Cluster, Request)>, Failure> {
         let keys = self.selected_keys()?;
-        let needs_cluster = self.until.is_some() || self.new_name.is_some();
-        let has_no_cluster = self.to.is_some() || (self.dry_run && !self.pd.is_given());
-        if keys.is_empty() || (has_no_cluster && !needs_cluster) {
+        if keys.is_empty() {
             return Ok(None);
         }
         let rename = self.renamed_prefix()?;
         let (source, options) = self.source().await?;
+        let reading = pitr_queries::Options {
+            temp_dir: options.temp_dir,
+            cache_bytes: self.memory.get(),
+            index_dir: None,
+            access: Access::Scan,
+        };
+        // The point in time may not be in the archive yet.
+        let mut archived = source.clone();
+        if source.when.fixed() > source.timeline.info().log_max {
+            archived.when = When::default();
+        }
+        Box::pin(refuse_in_archive(&archived, &keys, &reading)).await?;
+
+        let needs_cluster = self.until.is_some() || self.new_name.is_some();
+        if !needs_cluster && (self.to.is_some() || (self.dry_run && !self.pd.is_given())) {
+            return Ok(None);
+        }
         let cluster = self.pd.connect().await?;
         let meta = source.timeline.info().backup_meta.as_ref();
         let source_cluster = meta.map(|meta| meta.cluster_id);
@@ -442,7 +460,7 @@ impl Args {
             let what =
                 format!("`{flag}` cannot be used for keys that are written into a live cluster");
             return Err(Failure::new(Code::BadArguments, what)
-                .action("omit it, or restore the keys into a new cluster without `--as`"));
+                .action("omit it, or restore the keys into a new, empty cluster without `--as`"));
         }
         let archive = &self.storage.storage;
         refuse_rounded(&self.keys.attach_to(archive)?, self.until.as_deref()).await?;
@@ -451,12 +469,7 @@ impl Args {
             keys,
             rename,
             until: point_at(archive, self.until.as_deref()).await?,
-            options: pitr_queries::Options {
-                temp_dir: options.temp_dir,
-                cache_bytes: self.memory.get(),
-                index_dir: None,
-                access: Access::Scan,
-            },
+            options: reading,
         };
         Ok(Some((cluster, request)))
     }
@@ -475,6 +488,14 @@ impl Args {
                 .iter()
                 .map(|it| format!("--as={}", quoted(it))),
         );
+        let temp_dir = self
+            .temp_dir
+            .as_ref()
+            .map(|it| quoted(&it.to_string_lossy()));
+        repeated.extend(temp_dir.map(|it| format!("--temp-dir={it}")));
+        let memory = self.memory.get();
+        repeated
+            .extend((memory != DEFAULT_MEMORY_MIB << 20).then(|| format!("--memory={memory}B")));
         let rate_limit = self.write.ratelimit;
         repeated.extend((rate_limit > 0).then(|| format!("--ratelimit={rate_limit}B")));
         restore_rewind::Flags {

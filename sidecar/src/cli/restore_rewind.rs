@@ -121,6 +121,10 @@ pub(super) struct RewindReport {
     apply_command: Option<String>,
     /// The command that plans to revert what was written; null if the log cannot.
     revert_command: Option<String>,
+    /// That command also undoes what clients wrote in the range from this time until the end of the rewind; null if it was atomic.
+    reverts_clients_since: Option<time::Shown>,
+    #[serde(skip)]
+    is_copy: bool,
     #[serde(skip)]
     lacks_revert: bool,
 }
@@ -174,10 +178,17 @@ pub(super) async fn run(
     let mut report = RewindReport::new(&prepared, &outcome, is_atomic);
     report.applied = true;
     report.verified = outcome.conflicts == 0;
-    report.revert_command = outcome
-        .commits
-        .filter(|_| prepared.is_revertible)
-        .map(|[first, last]| command_line(&flags.command([first.prev(), last], "")));
+    if let Some([first, last]) = outcome.commits.filter(|_| prepared.is_revertible) {
+        // Nothing tells when an interrupted run began.
+        let is_resumed = !is_atomic && outcome.rewound_before > 0;
+        let since = if is_resumed {
+            prepared.period.end
+        } else {
+            first.prev()
+        };
+        report.revert_command = Some(command_line(&flags.command([since, last], "")));
+        report.reverts_clients_since = (!is_atomic).then(|| time::show(since));
+    }
     print(RewindLine::Rewind(Box::new(report)))?;
     if outcome.conflicts == 0 {
         return Ok(Exit::Ok);
@@ -196,7 +207,7 @@ fn unfinished(failure: Failure, written: u64, resume: &Advice) -> Failure {
     };
     Failure { code, ..failure }
         .effect(format!(
-            "the rewind is not complete; it has written at least {}",
+            "not all keys are restored; this run has written at least {}",
             counted(written, "key")
         ))
         .action(advice!["resume it with ", resume])
@@ -222,7 +233,13 @@ impl Flags {
         }
         let at = time::argument(period.start);
         let repeated = &self.repeated;
-        command!["restore point", Cluster, Archive, "{repeated} --at {at}"].into()
+        command![
+            "restore point",
+            Cluster,
+            Archive,
+            "{repeated} --at {at} --yes"
+        ]
+        .into()
     }
 }
 
@@ -252,12 +269,14 @@ impl RewindReport {
             already_rewound: outcome.rewound_before,
             conflicts: outcome.conflicts,
             atomic: is_atomic,
-            comparison_reason: plan.comparison_reason.clone(),
+            comparison_reason: plan.comparison_reason.as_deref().map(output::stored),
             split_transactions: split.found.iter().map(Split::from).collect(),
-            split_transactions_doubt: split.doubt.clone(),
+            split_transactions_doubt: split.doubt.as_deref().map(output::stored),
             verified: false,
             apply_command: None,
             revert_command: None,
+            reverts_clients_since: None,
+            is_copy: prepared.is_copy,
             lacks_revert: !prepared.is_revertible && !prepared.is_copy,
         }
     }
@@ -340,7 +359,9 @@ impl fmt::Display for RewindLine {
 impl fmt::Display for RewindReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "keys:      {}\nas of:     {}", self.keys, self.restored)?;
-        write!(f, "\nuntil:     {}", self.until)?;
+        if !self.is_copy {
+            write!(f, "\nuntil:     {}", self.until)?;
+        }
         let kinds = [
             ("put back: ", &self.put_back),
             ("change:   ", &self.changed),
@@ -401,13 +422,14 @@ impl fmt::Display for RewindReport {
             (Some(apply), _) => {
                 write!(f, "\n\nNothing was written. To apply this plan:\n  {apply}")
             }
-            (_, Some(revert)) if self.atomic && self.already_rewound == 0 => {
-                write!(f, "\n\nTo revert it:\n  {revert}")
-            }
-            (_, Some(revert)) => write!(
-                f,
-                "\n\nTo revert it, and whatever clients wrote in the range while it ran:\n  {revert}"
-            ),
+            (_, Some(revert)) => match &self.reverts_clients_since {
+                None => write!(f, "\n\nTo revert it:\n  {revert}"),
+                Some(since) => write!(
+                    f,
+                    "\n\nTo revert it, and also what clients wrote in the range from {} until now:\n  {revert}",
+                    since.to_second()
+                ),
+            },
             (None, None) if self.applied => Ok(()),
             (None, None) => write!(f, "\n\nThere is nothing to write."),
         }

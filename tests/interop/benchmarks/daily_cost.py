@@ -190,7 +190,7 @@ def main(argv: list[str] | None = None) -> None:
     parser.add_argument("--mb", type=float, default=50, help="size of the data")
     parser.add_argument("--regions", type=int, default=25, help="number of its regions")
     parser.add_argument("--days", type=int, default=3 * RETENTION_DAYS, help="simulated days")
-    parser.add_argument("--idle-seconds", type=int, default=360, help="real time for which the requests of an idle store are counted")
+    parser.add_argument("--idle-seconds", type=int, default=600, help="real time for which the requests of an idle store are counted")
     parser.add_argument("--set", action="append", default=[], metavar="KEY=VALUE", help="another setting of serve")
     parser.add_argument("--keep", action="store_true", help="keep the logs after a success too")
     shared = parser.add_argument_group("the case `processes`")

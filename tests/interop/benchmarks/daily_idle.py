@@ -46,7 +46,8 @@ def measure(it: ProtectedCluster, args: argparse.Namespace) -> None:
     it.expects_errors = True
     it.protect()
     it.wait("the first summary", lambda: it.logged(SUMMARIZED))
-    time.sleep(SETTLING_SECONDS)
+    it.wait("the first checks, after ten minutes", lambda: it.logged("a share of the keys was checked"))
+    time.sleep(10)
     measure_requests(it, args)
     measure_first_write(it)
     time.sleep(SETTLING_SECONDS)

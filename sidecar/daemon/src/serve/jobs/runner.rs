@@ -16,7 +16,7 @@ const CLOCK_INTERVAL: Duration = Duration::from_secs(60);
 /// Doubled for each failure, this limits the pause before a retry. A job that runs rarely then recovers soon after a short outage, and
 /// is reported soon if the fault stays.
 const RETRY_BASE: Duration = Duration::from_secs(90);
-/// How much longer the jobs that only follow the log wait while the cluster is idle, and how often they look whether it still is.
+/// How much longer the jobs that only speed up restores wait while the cluster is idle, and how often they look whether it still is.
 const IDLE_DELAY: Duration = Duration::from_secs(300);
 const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -32,7 +32,9 @@ impl TaskHost {
         let (mut pause, mut failures) = (job.pause(), 0_u32);
         loop {
             self.wait(pause).await;
-            if failures == 0 && matches!(work, Upkeep::Index | Upkeep::Sorting) {
+            let can_wait = matches!(work, Upkeep::Index | Upkeep::Sorting | Upkeep::Summaries);
+            // A shorter pause is one between two steps of running work.
+            if can_wait && failures == 0 && pause > IDLE_POLL_INTERVAL {
                 let _ = timeout(IDLE_DELAY, self.wait_while_idle()).await;
             }
             self.results.start(work, time::local_now());
