@@ -1,5 +1,6 @@
 """`restore point` with key flags: a part of an archive in a new cluster, a copy beside the live keys, and a rewind in place."""
 
+import itertools
 import json
 import random
 import shlex
@@ -9,6 +10,7 @@ import tempfile
 import threading
 import time
 import unittest
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 from harness.import_client import encode_key
@@ -83,7 +85,9 @@ class WithLog(unittest.TestCase):
         return done
 
     def restore(self, *flags: object, pd: str = "", ends: int = 0) -> subprocess.CompletedProcess[str]:
-        return self.run_command("restore", "point", "-u", pd or self.cluster.pd, "-s", self.archive, *flags, ends=ends)
+        # Without the zero, the few TSOs that look rounded are refused.
+        words = [f"0{flag}" if before in ("--at", "--until") and isinstance(flag, int) else flag for before, flag in itertools.pairwise(["", *flags])]
+        return self.run_command("restore", "point", "-u", pd or self.cluster.pd, "-s", self.archive, *words, ends=ends)
 
     def rewind(self, *flags: object) -> Any:
         return json.loads(self.restore(*flags, "--json").stdout.splitlines()[-1])
@@ -234,7 +238,7 @@ class Rewinds(WithLog):
         commit(self.client, {b"k/1": b"2", b"vol\xfdsetting": b"{}", b"vol\xfdA1": b"1", SCHEMA_VERSION_KEY: b"1"})
         live = self.state()
 
-        for flags, ends, text in [
+        cases: list[tuple[list[object], int, str]] = [
             (["--prefix", "k/"], USAGE, "needs a point in time"),
             (["--prefix", "k/", "--at", good, "--until", good], USAGE, "must be after"),
             (["--prefix", "k/", "--at", good, "--accept-doubts"], USAGE, "cannot be used"),
@@ -243,12 +247,16 @@ class Rewinds(WithLog):
             (["--prefix", "t", "--at", good], USAGE, "tables undo"),
             (["--prefix", "k/typo", "--at", good], 10, "no such keys"),
             (["--prefix", "k/typo", "--at", good, "--until", good + 1], 10, "no such keys"),
-        ]:
+        ]
+        for flags, ends, text in cases:
             with self.subTest(flags):
                 self.assertIn(text, self.restore(*flags, "--yes", ends=ends).stderr)
         self.assertEqual(self.state(), live)
 
         self.flush()
+        self.run_command("log", "pause", "-u", self.cluster.pd)
+        self.assertIn("paused", self.restore("--prefix", "k/", "--at", self.client.now(), ends=75).stderr)
+
         target = self.start_cluster("target")
         self.assertIn("keys of TiDB", self.restore("--range", ":", pd=target.pd, ends=USAGE).stderr)
         self.assertIn("JuiceFS volume", self.restore("--prefix", "vol\\xFDA", pd=target.pd, ends=USAGE).stderr)
@@ -262,10 +270,10 @@ class BusyRewinds(WithLog):
         while not stop.wait(0.02):
             key = b"%s/%05d" % (chance.choice([b"k", b"k", b"other"]), chance.randrange(MANY_KEYS + 500))
             value = chance.choice([None, b"valid %d" % len(valid), b"valid %d" % len(valid)])
-            # A deletion of a key that has no value changes nothing, so the rewind may take it for a part of the accident.
-            if value is None and not must(client.call("KvGet", key, key=key, version=client.now())).value:
-                continue
             try:
+                # A deletion of a key that has no value changes nothing, so the rewind may take it for a part of the accident.
+                if value is None and not must(client.call("KvGet", key, key=key, version=client.now())).value:
+                    continue
                 commit(client, {key: value})
             except Refused:
                 continue
@@ -283,15 +291,14 @@ class BusyRewinds(WithLog):
 
         valid: Changes = {}
         stop = threading.Event()
-        worker = threading.Thread(target=self.work, args=(chance, valid, stop))
-        worker.start()
+        worker = self.enterContext(ThreadPoolExecutor()).submit(self.work, chance, valid, stop)
         try:
             for how in signal.SIGKILL, signal.SIGINT, signal.SIGKILL:
                 self.interrupt(plan["apply_command"], how)
             done = subprocess.run([PROGRAM, *shlex.split(plan["apply_command"])[1:], "--json"], capture_output=True, text=True, check=False)
         finally:
             stop.set()
-            worker.join()
+            worker.result()
 
         *conflicts, result = map(json.loads, done.stdout.splitlines())
         self.assertEqual(done.returncode, PARTIAL if conflicts else 0, done.stderr)

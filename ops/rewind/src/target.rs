@@ -80,6 +80,12 @@ async fn check_and_plan(cluster: &Cluster, mut request: Request) -> Result<Prepa
     }
     lineage::check_cluster(cluster, timeline.storage()).await?;
     let (now, logged) = catch_up(cluster, &mut request.source).await?;
+    // An open transaction can hold the log back, so a recent time may be in the window a little later.
+    let archived = request.source.timeline.info().log_max.unwrap_or_default();
+    let is_recent = |at: Ts| archived < at && at <= now;
+    if request.source.when.fixed().is_some_and(is_recent) {
+        logged.clone()?;
+    }
     let period = period_of(request, now).await?;
 
     let is_logged = logged.is_ok();

@@ -250,6 +250,8 @@ class Bench:
     def rewind(self, count: int) -> None:
         good = self.client.now()
         writing = self.load(0, count, "-step", 5 * self.fifth // count, "-seed", 4)
+        # The client exits before it has committed its secondary keys, whose locks hold the log back.
+        self.wait_logged()
         flags = "--prefix", "data/", "--at", good, "--yes", "--json"
         cost = run(self.program, "restore", "point", "-u", self.source.pd, "-s", self.url, *flags, store=self.source.process)
         result = json.loads(cost.output)

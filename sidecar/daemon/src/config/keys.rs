@@ -227,10 +227,14 @@ mod tests {
     fn the_reference_in_docs_has_every_key_as_it_is_here_and_no_other() {
         let path = "../../docs/configuration.md";
         let row = |doc: &KeyDoc| {
-            let default = doc
-                .default
-                .as_ref()
-                .map_or("–".to_owned(), |d| format!("`{d}`"));
+            // The defaults of these keys are derived from other settings.
+            let default = match (doc.key, &doc.default) {
+                ("snapshot-interval", _) => "`auto` with `storage.url`, otherwise `0s`".to_owned(),
+                ("log-backup.max-flush-interval", _) => "TiKV's setting, or `auto`".to_owned(),
+                ("log-sorting.enable", _) => "on with `auto` flushes".to_owned(),
+                (_, Some(default)) => format!("`{default}`"),
+                (_, None) => "–".to_owned(),
+            };
             format!(
                 "| `{}` | {} | {default} | {} |\n",
                 doc.key, doc.unit, doc.doc
